@@ -1,3 +1,3 @@
-"""swarmpy: a Swarm-compatible container orchestrator. Only the version lives here."""
+"""swarmpy: a Swarm-compatible container orchestrator."""
 
 __version__ = "0.2.0"

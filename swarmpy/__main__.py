@@ -1,4 +1,4 @@
-"""`python -m swarmpy` and the `swarmpy` command: loads the command line and runs it."""
+"""Entry point of `python -m swarmpy` and the `swarmpy` command."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 
 
 def main() -> int:
-    """The exit status; see cli/main. Ctrl-C is quiet while the command line loads, too."""
+    """Run the CLI and return its exit status. Ctrl-C during imports exits without a traceback."""
     try:
         from swarmpy.cli.main import main as run
     except KeyboardInterrupt:

@@ -1,7 +1,4 @@
-"""The composition root: the only file that joins adapters to shells, and the daemon's main.
-
-What belongs here: choosing real adapters, the process's signals and logging. What does not: anything else.
-"""
+"""The daemon's entry point and composition root: wires up the real adapters, signals and logging."""
 
 from __future__ import annotations
 
@@ -62,10 +59,11 @@ STATE_DIR = "/var/lib/swarmpy"
 SOCKET = "/run/swarmpy/swarmpy.sock"
 ENGINE = "unix:///var/run/docker.sock"
 READY_TIMEOUT = 20.0
-"""The longest that the Engine's start at boot waits for this node to serve its network driver."""
+"""Maximum seconds that the Engine's startup at boot waits for this node's network driver."""
 NICENESS = -10
-"""Containers may want all processors of the machine for hours: a manager that waits behind them for a second
-is taken for dead, and meanwhile an agent's balancers send requests to tasks that are gone."""
+"""Keeps the daemon responsive when containers saturate the CPUs. A manager that stalls for a second is
+presumed dead, and a stalled agent's load balancers keep sending requests to stopped tasks.
+"""
 BALANCERS: dict[str, Callable[[], Balancer]] = {
     "auto": lambda: FallbackBalancer(MigratingBalancer(NftBalancer(), drain_ipvs), IpvsBalancer()),
     "nftables": lambda: MigratingBalancer(NftBalancer(), drain_ipvs),
@@ -74,7 +72,7 @@ BALANCERS: dict[str, Callable[[], Balancer]] = {
 
 
 class SystemDependencies:
-    """node.toolbox.Toolbox over the real world."""
+    """The `NodeDependencies` implementation that uses the real adapters."""
 
     def __init__(
         self,
@@ -88,8 +86,8 @@ class SystemDependencies:
         self.clock = SystemClock()
         self.entropy = SystemEntropy()
         self.disk = FileDisk(state_dir)
-        # The log's own handles, each with its thread: nobody else's files delay a commit, a snapshot does
-        # not, and nobody else's writing closes the journal that is being appended to.
+        # The journal and snapshots each get their own handle and thread, so that other I/O never delays a
+        # commit or closes the open journal file.
         self._log_disks = (FileDisk(state_dir), FileDisk(state_dir))
         self.engine = DockerEngine(engine_url)
         self.sockets = ProcSockets()
@@ -112,37 +110,37 @@ class SystemDependencies:
         )
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
-        """On a tmpfs under /run."""
+        """Create the task mounts on a tmpfs under /run."""
         return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url))
 
     def interfaces(self) -> Sequence[Interface]:
-        """By netlink."""
+        """List the host's addresses using netlink."""
         return [Interface(name, address) for name, address in interfaces()]
 
     def has_address(self, address: str) -> bool:
-        """By trying."""
+        """Return whether the IP address is local."""
         return has_address(address)
 
     def source_address_for(self, host: str) -> str:
-        """By the kernel's routes."""
+        """Look up the source address for `host` in the kernel's routing table."""
         return source_address_for(host)
 
     def free_disk_bytes(self) -> int:
-        """As `df` tells it."""
+        """Return the free bytes on the state directory's file system, as `df` reports them."""
         return shutil.disk_usage(self._state_dir).free
 
     async def check_listen(self, listen: str) -> None:
-        """With the sockets that the wire would have."""
+        """Bind and close the sockets that the RPC transport would use."""
         for item in await bind(listen):
             item.close()
 
     def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
-        """Mutual TLS."""
+        """Create a mutual TLS transport."""
         return TlsTransport(identity, self.clock, revoked)
 
     def make_log(
         self,
-        seat: str,
+        member_id: str,
         address: str,
         transport: RpcTransport,
         machine: StateMachine,
@@ -151,10 +149,10 @@ class SystemDependencies:
         bootstrap: bool,
         on_empty_log: Callable[[], None],
     ) -> ReplicatedLog:
-        """The Raft log under `raft/`."""
+        """Create the Raft log under `raft/`."""
         journal, bulk = self._log_disks
         return RaftLog(
-            seat,
+            member_id,
             address,
             journal,
             transport,
@@ -162,30 +160,33 @@ class SystemDependencies:
             self.entropy,
             machine,
             encryptor,
-            bootstrap_members=(RaftMember(seat, address),) if bootstrap else None,
+            bootstrap_members=(RaftMember(member_id, address),) if bootstrap else None,
             snapshot_disk=bulk,
             on_empty_disk=on_empty_log,
         )
 
     def make_encryptor(self, *, create: bool) -> Encryptor:
-        """AES-GCM under the node's data key."""
+        """Return an AES-GCM encryptor that uses the node's data key."""
         keys = DataKeys.create(self.disk) if create else DataKeys.load(self.disk)
         return keys.encryptor()
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
-        """The CA bundle pinned by the token."""
+        """Fetch the CA bundle pinned by `token`."""
         return await fetch_bundle(address, token)
 
     async def bootstrap_call(self, address: str, bundle: bytes, method: str, body: Body) -> Body:
-        """A call without a certificate."""
+        """Make an RPC without a client certificate."""
         return await bootstrap_call(address, bundle, method, body)
 
     def wipe(self) -> None:
-        """Forget everything below the state directory, but keep the directory. The membership goes first: who
-        is cut off in the middle has left. The key goes last: it shows the next cluster that more was left."""
+        """Empty the state directory.
+
+        The membership record goes first, so that an interrupted wipe counts as having left. The key goes
+        last, so that the next init or join can detect leftovers.
+        """
         with suppress(FileNotFoundError):
             (self._state_dir / record.FILE).replace(self._state_dir / record.LEFT_FILE)
-        for disk in self._log_disks:  # a journal that is still open would keep its room
+        for disk in self._log_disks:  # an open journal would keep its disk space
             disk.close()
         key_dir, left_file = KEY_FILE.partition("/")[0], record.LEFT_FILE
         for entry in sorted(
@@ -195,7 +196,7 @@ class SystemDependencies:
 
 
 def remove_tree(path: Path) -> bool:
-    """Remove it and all that is in it. A folder where a disk is mounted is emptied and stays: False then."""
+    """Remove `path` recursively. A mount point is emptied but kept, in which case the result is False."""
     if path.is_symlink() or not path.is_dir():
         path.unlink()
         return True
@@ -211,11 +212,14 @@ def remove_tree(path: Path) -> bool:
 
 
 def handle_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """What went wrong where nobody waits for it. That a connection broke in the middle of its handshake or of
-    its end is none of it: uvloop adds a traceback, and whoever uses the connection hears of it anyway."""
+    """Log an unhandled event loop exception.
+
+    A connection lost during a TLS handshake or shutdown is logged without uvloop's traceback, since the
+    connection's user gets the error too.
+    """
     error = context.get("exception")
     if isinstance(error, ConnectionError) or "SSL protocol" in str(context.get("message")):
-        logger.info("a connection broke: %s", error or context.get("message"))
+        logger.info("connection lost: error=%s", error or context.get("message"))
     else:
         loop.default_exception_handler(context)
 
@@ -223,16 +227,16 @@ def handle_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, An
 async def serve(
     state_dir: Path, socket: Path, engine_url: str, balancer: str = "auto", group: str = ""
 ) -> int:
-    """Run the daemon until SIGTERM or SIGINT. Returns the exit code."""
+    """Run the daemon until SIGTERM or SIGINT, and return the exit status."""
     stop, readiness = asyncio.Event(), ReadinessNotifier()
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signum, stop.set)
     if mounts_are_slave():
         logger.warning(
-            "the daemon has mounts of its own: the namespaces of its networks end with it, and running "
-            "containers lose their networks when it is restarted; take ProtectHome, ProtectKernelModules, "
-            "PrivateMounts and the like out of its unit"
+            "daemon is running in a private mount namespace: containers will lose their networks when "
+            "it restarts; remove ProtectHome, ProtectKernelModules, PrivateMounts and similar options "
+            "from its unit"
         )
     loop.set_exception_handler(handle_loop_exception)
 
@@ -245,9 +249,9 @@ async def serve(
     try:
         await api.start(str(socket), group=_group_id(group))
     except OSError as error:
-        print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be elsewhere
+        print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be redirected
         return 1
-    logger.info("swarmpy %s, API on %s, Engine at %s", __version__, socket, engine_url)
+    logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
     heap.install()
     gc_task = asyncio.create_task(heap.run())
@@ -259,9 +263,7 @@ async def serve(
     finally:
         gc_task.cancel()
         host_shutdown = await asyncio.to_thread(is_host_shutting_down)
-        logger.info(
-            "stopping%s", ": the machine shuts down" if host_shutdown else "; containers keep running"
-        )
+        logger.info("stopping%s", ": host is shutting down" if host_shutdown else "; containers keep running")
         await api.stop()
         await node.stop(machine=host_shutdown)
         await deps.engine.close()
@@ -269,16 +271,16 @@ async def serve(
 
 
 def _group_id(name: str) -> int | None:
-    """A missing group is no reason not to run: root can still use the API."""
+    """Look up a group ID. A missing group is not fatal, since root can still use the API."""
     try:
         return grp.getgrnam(name).gr_gid if name else None
     except KeyError:
-        logger.warning("the API socket's group does not exist, so only root can use it: group=%s", name)
+        logger.warning("API socket group not found, only root can use the API: group=%s", name)
         return None
 
 
 def is_host_shutting_down() -> bool:
-    """Whether the machine is shutting down: asked of systemd, or of the run level that other inits note."""
+    """Return whether the host is shutting down, according to systemd or else the runlevel."""
     output = _command_output("systemctl", "is-system-running")
     if output and output != ["offline"]:
         return output == ["stopping"]
@@ -286,7 +288,7 @@ def is_host_shutting_down() -> bool:
 
 
 def _command_output(*command: str) -> list[str]:
-    """The words that a short command prints; none where it cannot be asked."""
+    """Run a short command and return its output split into words, or [] if it cannot run or times out."""
     with suppress(OSError, subprocess.TimeoutExpired):
         env = {**os.environ, "LC_ALL": "C"}
         result = subprocess.run(command, capture_output=True, timeout=1, check=False, text=True, env=env)
@@ -295,26 +297,33 @@ def _command_output(*command: str) -> list[str]:
 
 
 def parser() -> DockerStyleParser:
-    """Options of `swarmpy daemon`."""
-    options = DockerStyleParser(prog="swarmpy daemon", description="Run the node's daemon in the foreground.")
+    """Build the option parser of `swarmpy daemon`."""
+    options = DockerStyleParser(prog="swarmpy daemon", description="Run the node daemon in the foreground")
     options.add_argument(
-        "--state-dir", default=STATE_DIR, type=Path, help="where state is kept (%(default)s)"
+        "--state-dir", default=STATE_DIR, type=Path, help="State directory (default %(default)s)"
     )
-    options.add_argument("--socket", default=SOCKET, type=Path, help="the API's socket (%(default)s)")
-    options.add_argument("--group", default="", help="a group whose members may use the socket, as root may")
-    options.add_argument("--engine", default=ENGINE, help="the Docker Engine's address (%(default)s)")
+    options.add_argument(
+        "--socket", default=SOCKET, type=Path, help="Path of the API socket (default %(default)s)"
+    )
+    options.add_argument(
+        "--group", default="", help="Group whose members may use the API socket (root-equivalent access)"
+    )
+    options.add_argument("--engine", default=ENGINE, help="Docker Engine address (default %(default)s)")
     options.add_argument(
         "--balancer", default="auto", choices=tuple(BALANCERS),
-        help="what balances services' connections; auto: nftables, else IPVS (%(default)s)",
+        help="Service load balancer; auto uses nftables and falls back to IPVS (default %(default)s)",
     )  # fmt: skip
     options.add_argument(
-        "--log-level", default="info", choices=("debug", "info", "warning", "error"), help="(%(default)s)"
+        "--log-level",
+        default="info",
+        choices=("debug", "info", "warning", "error"),
+        help="Log level (default %(default)s)",
     )
     return options
 
 
 def main(argv: list[str] | None = None) -> int:
-    """`swarmpy daemon`."""
+    """Run `swarmpy daemon`."""
     options = parser().parse_args(argv)
     logging.basicConfig(
         level=options.log_level.upper(),
@@ -323,12 +332,12 @@ def main(argv: list[str] | None = None) -> int:
     )
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
     if os.geteuid() != 0:
-        logger.error("the daemon must run as root: it drives the Docker Engine and the node's network")
+        logger.error("the daemon must run as root: it manages the Docker Engine and the node's network")
         return 1
     if missing := [call for call in ("memfd_create", "pidfd_open") if not hasattr(os, call)]:
         logger.error(
-            "this Python (%s) was built without %s, which the daemon needs (so are conda's): install swarmpy "
-            "with the distribution's python3",
+            "unsupported Python build, install swarmpy with the distribution's python3 (conda builds "
+            "do not work): python=%s missing=%s",
             sys.executable,
             " and ".join(missing),
         )
@@ -343,7 +352,7 @@ def main(argv: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         return 0
     except OSError:
-        logger.exception("the daemon ends")
+        logger.exception("daemon exiting after a fatal error")
         return 1
 
 

@@ -1,9 +1,9 @@
-"""The process that answers names while the daemon is away: a composition root of its own, as small as can be.
+"""The standby DNS server process, which answers queries while the daemon is down.
 
-    python -m swarmpy.standin STATE_DIR        with the connection to the daemon as its standard input
+    python -m swarmpy.standin STATE_DIR
 
-What belongs here: joining the name servers to what the agent keeps on the disk, the process's beginning. What
-does not: anything else. It is started by the daemon and outlives it; see adapters/dns/standby.py.
+A minimal composition root that serves the agent's persisted state. The daemon starts it with a control
+connection on standard input, and it outlives the daemon; see adapters/dns/standby.py.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from swarmpy.plan.agent.network.dns import Resolver, upstreams
 from swarmpy.ports.network import ResolveFunc
 
 SOCKET = "names.sock"
-"""In the state directory, which only root can enter."""
+"""The control socket, in the state directory, which only root can access."""
 _START_TIMEOUT = 30.0
-"""Seconds for a process to begin."""
+"""Timeout for starting the process, in seconds."""
 
 
 def load(state_dir: Path) -> tuple[ResolveFunc, Collection[str]]:
-    """What the agent answered by when it last wrote it down, and the networks of which it knew."""
+    """Return a resolver for the agent's last persisted state, and the IDs of the networks in it."""
     disk = FileDisk(state_dir)
     saved, journal_state = journal.load_networks(disk), journal.load(disk)
     task_upstreams = upstreams((task.assigned for task in journal_state.tasks), saved.tables)
@@ -41,24 +41,25 @@ def load(state_dir: Path) -> tuple[ResolveFunc, Collection[str]]:
 
 
 def make_spawner(state_dir: Path) -> Callable[[socket.socket], None]:
-    """Starts the process, with a session of its own and this one's log."""
+    """Return a function that starts the process in a new session, sharing this process's log."""
 
     def spawn(connection: socket.socket) -> None:
         command = [sys.executable, "-m", "swarmpy.standin", str(state_dir.absolute())]
         subprocess.run(
             command, stdin=connection.fileno(), stdout=subprocess.DEVNULL, check=True, timeout=_START_TIMEOUT,
-            start_new_session=True, cwd="/",  # where only root puts modules: Python looks there first
+            # Python searches the cwd for modules, so only root may write to it
+            start_new_session=True, cwd="/",
         )  # fmt: skip
 
     return spawn
 
 
 def main(state_dir: Path) -> int:
-    """Answer until nobody needs it."""
+    """Detach and serve DNS until no longer needed."""
     if os.fork():
-        os._exit(0)  # who started us need not wait for our end
+        os._exit(0)  # the daemon waits only for this parent
     os.chdir("/")
-    logging.raiseExceptions = False  # the log may end before us
+    logging.raiseExceptions = False  # the log stream may close before this process exits
     logging.basicConfig(
         level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )

@@ -1,7 +1,4 @@
-"""A lab of a measurement's own, for as long as it takes.
-
-What belongs here: that nothing of it is left, however it ends. What does not: measuring.
-"""
+"""A temporary lab for a benchmark, which is always removed afterwards."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from swarmpy.lab.layout import Lab
 def own_lab(
     name: str, *, managers: int = 3, workers: int = 2, with_cluster: bool = True, balancer: str = "auto"
 ) -> Iterator[Lab]:
-    """Made, and removed after the block, also where somebody interrupts the one or the other."""
+    """Create a lab and remove it after the block, even if either step is interrupted."""
     interrupts.install_handlers()
     lab = labs.up(
         name,

@@ -1,7 +1,7 @@
-"""Charts of what was measured, as SVG that is read on a light page and on a dark one.
+"""SVG benchmark charts that are readable on both light and dark pages.
 
-The file has a background of its own, and swaps its colours by itself where the reader prefers dark: GitHub and browsers
-do that, other viewers show the light one. What belongs here: drawing. What does not: figures, where charts go (report.py).
+Each file has its own background and switches colors if the viewer prefers dark mode. GitHub and browsers
+support that; other viewers show the light version.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.bench.results import OURS, Figures, number
 
 INK, PAPER, FAINT = "#1f2328", "#ffffff", "#d0d7de"
 DARK = {INK: "#e6edf3", PAPER: "#0d1117", FAINT: "#3d444d"}
-"""What each colour becomes on a dark page; those of the contenders stand out from both."""
+"""The dark mode replacement of each color. The series colors work on both backgrounds."""
 COLOURS = {OURS: "#3b82d6", "Engines alone": "#8b949e"}
 OTHERS = ("#e08a2c", "#3fa37c", "#b06fc9", "#c9a227", "#d1605e")
 STYLE = {
@@ -26,18 +26,20 @@ STYLE = {
     "axes.spines.top": False, "axes.spines.right": False, "xtick.major.size": 0, "ytick.major.size": 0,
 }  # fmt: skip
 NOTE: dict[str, Any] = {"textcoords": "offset points", "fontsize": 8}
-"""How a value stands beside its point."""
+"""Style of the value label next to a point."""
 
 
 def require() -> None:
-    """Raises SystemExit with what to install."""
+    """Exit with installation instructions if matplotlib is missing."""
     if importlib.util.find_spec("matplotlib") is None:
-        raise SystemExit("charts are drawn by matplotlib, which is missing here: run tools/setup.sh bench")
+        raise SystemExit("charts require matplotlib, which is not installed: run tools/setup.sh bench")
 
 
 def draw(title: str, figures: Figures, panels: Sequence[str], *, lines: bool = False) -> str:
-    """The figures named "ROW: PANEL" as SVG, a panel beside the other. Bars are medians, with the least and the most; with
-    `lines`, rows begin with a number, and it is how far to the right they stand."""
+    """Render the figures named "ROW: PANEL" as SVG, with the panels side by side.
+
+    Bars show the median, minimum and maximum. With `lines`, each row name starts with its x value.
+    """
     import matplotlib
     from matplotlib.figure import Figure
 
@@ -105,7 +107,7 @@ def _lines(
 
 
 def _both_modes(svg: str) -> str:
-    """With colours for readers who prefer dark."""
+    """Add the dark mode styles to `svg`."""
     rules = "".join(f'[style*="{part}: {light}"]{{{part}:{dark}!important}}'
                     for light, dark in DARK.items() for part in ("fill", "stroke"))  # fmt: skip
     return svg.replace("</style>", f"@media(prefers-color-scheme:dark){{{rules}}}</style>", 1)

@@ -1,6 +1,6 @@
-"""Rules of the house that no linter knows, as one function each: used by tests/test_conventions.py.
+"""Project conventions that no linter checks, one function per rule. Used by tests/test_conventions.py.
 
-python tests/conventions.py     prints what is wrong, one line each
+python tests/conventions.py     prints one line per violation
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
 OUTSIDE = ("adapters", "lab", "cli", "api", "sim")
-"""Rooms whose clock and chance are the machine's own, and the one that makes them up."""
+"""Packages that may use the real clock and randomness, and the simulator, which provides its own."""
 BANNED_CALLS = re.compile(
     r"\b(time\.time|time\.time_ns|time\.monotonic|random\.(?!Random\b)\w+|uuid\.uuid4|datetime\.now|datetime\.utcnow)\("
 )
@@ -27,7 +27,7 @@ REASONED = re.compile(
 
 
 def sources(*folders: str) -> list[Path]:
-    """All Python files below the folders."""
+    """Return all Python files below `folders`."""
     return sorted(path for directory in folders for path in (ROOT / directory).rglob("*.py"))
 
 
@@ -37,7 +37,7 @@ def _where(path: Path, line: int = 0) -> str:
 
 
 def function_lengths() -> Iterator[str]:
-    """Functions that are too long to read at once."""
+    """Report functions longer than `FUNCTION_LINES`."""
     for path in sources("swarmpy"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.end_lineno is not None:
@@ -47,48 +47,50 @@ def function_lengths() -> Iterator[str]:
                     yield f"{where} {node.name} has {size} lines (limit {FUNCTION_LINES})"
 
 
-def charters() -> Iterator[str]:
-    """Files that do not say what belongs in them."""
+def module_docstrings() -> Iterator[str]:
+    """Report modules without a docstring."""
     for path in sources("swarmpy"):
         if not ast.get_docstring(ast.parse(path.read_text())):
-            yield f"{_where(path)} opens without saying what belongs in it"
+            yield f"{_where(path)} has no module docstring"
 
 
 def comments() -> Iterator[str]:
-    """Promises and suppressions without a reason."""
+    """Report TODO comments, and suppressions without a reason."""
     for path in sources("swarmpy"):
         for token in tokenize.generate_tokens(io.StringIO(path.read_text()).readline):
             if token.type != tokenize.COMMENT:
                 continue
             if re.search(r"\b(TODO|FIXME|XXX)\b", token.string):
-                yield f"{_where(path, token.start[0])} leaves a promise: {token.string}"
+                yield f"{_where(path, token.start[0])} has a TODO comment: {token.string}"
             if SUPPRESSION.search(token.string) and not REASONED.search(token.string):
-                yield f"{_where(path, token.start[0])} suppresses a check without saying why"
+                yield f"{_where(path, token.start[0])} suppresses a check without a reason"
 
 
-def dangers() -> Iterator[str]:
-    """Pickle anywhere; real clocks and chance where the simulator must rule."""
+def banned_calls() -> Iterator[str]:
+    """Report pickle imports, and use of the real clock or randomness in simulated code."""
     for path in sources("swarmpy"):
         text = path.read_text()
-        room = path.relative_to(ROOT / "swarmpy").parts[0]
+        package = path.relative_to(ROOT / "swarmpy").parts[0]
         for number, line in enumerate(text.splitlines(), 1):
             if re.match(r"\s*(import|from) (pickle|marshal|shelve)\b", line):
-                yield f"{_where(path, number)} imports {line.split()[1]}: code for whoever sends the bytes"
-            if room not in OUTSIDE and BANNED_CALLS.search(line):
-                yield f"{_where(path, number)} reads the real clock or chance: use a port"
+                yield f"{_where(path, number)} imports {line.split()[1]}: unsafe on untrusted input"
+            if package not in OUTSIDE and BANNED_CALLS.search(line):
+                yield f"{_where(path, number)} uses the real clock or randomness: use a port"
 
 
 def references() -> Iterator[str]:
-    """A file that is spoken of exists: beside the one that does, or by its path from the top or the package."""
+    """Report references to files that do not exist relative to the module, the package or the repository
+    root.
+    """
     for path in sources("swarmpy"):
         text = path.read_text()
         for found in re.finditer(r"(?<![\w*/\"])((?:\w+/)*\w+\.py)\b", text):
             if not any((place / found[1]).exists() for place in (path.parent, ROOT / "swarmpy", ROOT)):
                 line = text.count("\n", 0, found.start()) + 1
-                yield f"{_where(path, line)} speaks of {found[1]}, which is not there"
+                yield f"{_where(path, line)} refers to {found[1]}, which does not exist"
 
 
-RULES = (function_lengths, charters, comments, dangers, references)
+RULES = (function_lengths, module_docstrings, comments, banned_calls, references)
 
 if __name__ == "__main__":
     found = [complaint for rule in RULES for complaint in rule()]

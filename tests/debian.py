@@ -18,7 +18,7 @@ class DownloadError(Exception):
 
 
 def mirror() -> str:
-    """The first Debian mirror that this machine's apt is configured to use. Raises DownloadError."""
+    """Return the first Debian mirror in this machine's apt configuration. Raises DownloadError."""
     for path in [SOURCES / "sources.list", *sorted(SOURCES.glob("sources.list.d/*"))]:
         if path.suffix in (".list", ".sources") and path.exists():
             found = re.search(
@@ -49,11 +49,11 @@ class Suite:
         self._apt("apt-get", "update", "--error-on=any")
 
     def dependency(self, package: str) -> str:
-        """The package that a metapackage stands for."""
+        """Return the package that a metapackage depends on."""
         return re.findall(r"Depends: (\S+)", self._apt("apt-cache", "depends", package))[0]
 
     def download(self, package: str, directory: Path) -> Path:
-        """The package's file, saved in `folder`."""
+        """Download a package into `directory` and return its path."""
         self._apt("apt-get", "download", package, cwd=directory)
         return next(directory.glob(f"{package}_*.deb"))
 
@@ -68,6 +68,6 @@ class Suite:
 
 @contextmanager
 def suite(name: str) -> Iterator[Suite]:
-    """A release by its code name, such as "trixie". Raises DownloadError."""
+    """Open a release by its code name, such as "trixie". Raises DownloadError."""
     with tempfile.TemporaryDirectory(prefix="swarmpy-apt-") as state:
         yield Suite(name, Path(state))

@@ -23,7 +23,7 @@ CACHE = Path.home() / ".cache" / "swarmpy-engines"
 
 
 def unpacked(name: str) -> Path:
-    """The folder with a suite's Engine. Raises DownloadError."""
+    """Return the directory that contains a suite's Engine. Raises DownloadError."""
     directory = CACHE / name
     if directory.is_dir():
         return directory
@@ -46,7 +46,7 @@ def main(arguments: list[str]) -> int:
         except debian.DownloadError as error:
             print(f"The Engine of Debian {name} could not be downloaded: {error}", file=sys.stderr)
             return 2
-        # With CI set, a skipped test fails: this command has shown nothing then.
+        # With CI set, a skipped test fails the run, since it would prove nothing about this Engine.
         environment = os.environ | {
             "PATH": f"{directory}/usr/sbin:{directory}/usr/bin:{os.environ['PATH']}",
             "CI": "true",

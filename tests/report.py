@@ -1,9 +1,7 @@
-"""How a command that measures reports: on the screen, and with `--write` in its own section of a page of docs/reference.
+"""Benchmark reports: printed, and with `--write` also stored in a section of a page in docs/reference.
 
-A section stands between two marks that name its command; the words around it are written by hand. It begins with
-when and on what machine it was measured, and holds tables and charts. Interrupted commands write nothing.
-
-What belongs here: sections, and the state of the machine meanwhile. What does not: measuring, tables, drawing (charts.py).
+A section lies between two markers that name its command; the surrounding text is not generated. It starts
+with the date and machine, followed by tables and charts. An interrupted command writes nothing.
 """
 
 from __future__ import annotations
@@ -29,16 +27,18 @@ PERFORMANCE, RELIABILITY = REFERENCE / "performance.md", REFERENCE / "reliabilit
 BEGIN, END = "<!-- written by `python -m {} --write`: begin -->", "<!-- end -->"
 CHART = re.compile(r"\]\((charts/.*?)\)")
 PERIOD = 5.0
-"""Seconds between two looks at the load average."""
+"""Seconds between samples of the load average."""
 
 
 def flag(parser: argparse.ArgumentParser) -> None:
-    """What all these commands have in common."""
+    """Add the `--write` option to `parser`."""
     parser.add_argument("--write", action="store_true", help="put tables and charts into docs/reference")
 
 
 def write(page: Path, command: str, text: str) -> None:
-    """Replace the command's section of the page, with its charts. Raises ValueError where its marks are missing."""
+    """Replace the command's section of `page` and delete unused charts. Raises ValueError if a marker is
+    missing.
+    """
     before, old, after = _parts(page, command)
     page.write_text(f"{before}\n{text.strip()}\n{after}")
     for gone in set(CHART.findall(old)) - set(CHART.findall(text)):
@@ -46,7 +46,9 @@ def write(page: Path, command: str, text: str) -> None:
 
 
 def _parts(page: Path, command: str) -> tuple[str, str, str]:
-    """What stands before the section, in it and after it, marks not included in it."""
+    """Split `page` into the text before, inside and after the section. The markers belong to the outer
+    parts.
+    """
     begin = BEGIN.format(command)
     before, found, rest = page.read_text().partition(begin)
     old, end, after = rest.partition(END)
@@ -56,10 +58,10 @@ def _parts(page: Path, command: str) -> tuple[str, str, str]:
 
 
 class Report:
-    """Use as a context around the measuring: what was added is printed at its end, and written if that was asked for.
+    """A context manager around a benchmark that prints the report on exit and optionally writes it.
 
-    SIGTERM and SIGINT end the block by KeyboardInterrupt, also where a shell began it in the background, deaf: so
-    that whatever it made is removed. The program ends with that.
+    SIGTERM and SIGINT raise KeyboardInterrupt, even in a background job that inherited an ignored SIGINT, so
+    that cleanup runs. The program then exits.
     """
 
     def __init__(self, command: str, *, write: bool, page: Path = PERFORMANCE) -> None:
@@ -70,19 +72,19 @@ class Report:
         self._over = threading.Event()
 
     def __enter__(self) -> Self:
-        if self._write:  # what is missing is said now, and not after an hour
+        if self._write:  # fail now rather than after an hour-long run
             charts.require()
             _parts(self._page, self._command)
         interrupts.install_handlers()
         if isinstance(sys.stdout, io.TextIOWrapper):
-            sys.stdout.reconfigure(line_buffering=True)  # progress is seen where it goes to a file, too
+            sys.stdout.reconfigure(line_buffering=True)  # show progress when redirected to a file
         threading.Thread(target=self._watch, daemon=True).start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, _: object, __: TracebackType | None) -> None:
         self._over.set()
         if kind is KeyboardInterrupt:
-            raise SystemExit(130)  # what a shell expects of who was interrupted
+            raise SystemExit(130)  # the conventional exit status for SIGINT
         if kind is not None:
             return
         text = "\n\n".join([self._machine(), *self._parts])
@@ -94,12 +96,12 @@ class Report:
             write(self._page, self._command, text)
 
     def add(self, *lines: str) -> None:
-        """One more paragraph or table, if there is anything to say."""
+        """Add a paragraph or table, unless `lines` is empty."""
         if lines:
             self._parts.append("\n".join(lines))
 
     def chart(self, name: str, title: str, figures: Figures, *panels: str, lines: bool = False) -> None:
-        """One more chart, of the rows "WHAT: PANEL", if there are any; see charts.draw."""
+        """Add a chart of the figures named "ROW: PANEL", if there are any; see `charts.draw`."""
         if self._write and any(what.endswith(f": {panel}") for what in figures for panel in panels):
             drawn = charts.draw(title, figures, panels, lines=lines)
             self._charts[self._page.parent / "charts" / f"{name}.svg"] = drawn
@@ -110,7 +112,7 @@ class Report:
             self._loads.append(os.getloadavg()[0])
 
     def _machine(self) -> str:
-        """When, how and on what, and how calm it was."""
+        """Describe the date, command, machine and load average."""
         words = " ".join([self._command, *(word.rpartition("/")[2] for word in sys.argv[1:])])
         before, *meanwhile = [*self._loads, os.getloadavg()[0]]
         return (

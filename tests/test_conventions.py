@@ -1,4 +1,4 @@
-"""The house is tidy, and the command line stays light."""
+"""Project conventions hold, and the CLI imports no heavy dependencies."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ HEAVY = ("asyncio", "aiohttp", "docker", "pyroute2", "pysyncobj", "msgspec", "ms
 
 
 @pytest.mark.parametrize("rule", conventions.RULES, ids=lambda rule: rule.__name__)
-def test_tidy(rule: Callable[[], Iterator[str]]) -> None:
+def test_convention(rule: Callable[[], Iterator[str]]) -> None:
     assert list(rule()) == []
 
 
-def test_the_command_line_loads_nothing_heavy() -> None:
+def test_cli_imports_nothing_heavy() -> None:
     program = (
         "import sys\nfrom swarmpy.cli.main import main\n"
         "main(['service', 'ls', '--help'])\n"

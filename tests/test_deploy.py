@@ -1,4 +1,6 @@
-"""The unit file, and the daemon's own word about where it runs. What systemd makes of it: `python -m tests.qemu`."""
+"""The systemd unit and the daemon's checks of its environment. `python -m tests.qemu` tests under real
+systemd.
+"""
 
 from __future__ import annotations
 
@@ -20,19 +22,19 @@ OWN_MOUNTS = {
     "ProtectHostname", "ProtectKernelLogs", "ProtectKernelModules", "ProtectKernelTunables", "ProtectProc",
     "ProtectSystem", "ReadOnlyPaths", "ReadWritePaths", "RootDirectory", "RootImage", "TemporaryFileSystem",
 }  # fmt: skip
-"""What gives a unit mounts of its own, or namespaces (systemd.exec)."""
-ASK = "from swarmpy.adapters.linux.netns import ends_with_us; print(ends_with_us())"
+"""Options that give a unit a private mount namespace or other namespaces (systemd.exec)."""
+ASK = "from swarmpy.adapters.linux.netns import mounts_are_slave; print(mounts_are_slave())"
 
 
-def test_nothing_gives_the_unit_mounts_of_its_own() -> None:
+def test_unit_has_no_private_mounts() -> None:
     lines = (ROOT / "deploy" / "swarmpy.service").read_text().splitlines()
     names = {line.partition("=")[0] for line in lines if "=" in line and not line.startswith("#")}
     assert "ExecStart" in names
     assert not names & OWN_MOUNTS
 
 
-def test_systemd_never_gives_up_on_the_daemon() -> None:
-    """It does after five starts in ten seconds, which a restart each second meets."""
+def test_unit_has_no_start_limit() -> None:
+    """By default systemd gives up after five starts in ten seconds, which one restart per second exceeds."""
     unit = (ROOT / "deploy" / "swarmpy.service").read_text().partition("[Service]")[0]
     assert "\nStartLimitIntervalSec=0\n" in unit
 
@@ -49,7 +51,7 @@ apt_install something
 """
 
 
-def test_an_interrupted_setup_lets_packages_start_their_services_again(tmp_path: Path) -> None:
+def test_interrupted_setup_reenables_service_starts(tmp_path: Path) -> None:
     policy = tmp_path / "policy-rc.d"
     functions = (ROOT / "tools" / "setup.sh").read_text().partition("\ninstall_packages()")[0]
     script = tmp_path / "setup.sh"
@@ -67,7 +69,7 @@ apt_install something
 
 
 @pytest.mark.parametrize(("whose", "stays"), [("# by swarmpy's tools/setup.sh, ", False), ("# mine", True)])
-def test_what_a_killed_setup_left_is_removed_by_the_next(tmp_path: Path, whose: str, stays: bool) -> None:
+def test_setup_removes_leftovers_of_killed_run(tmp_path: Path, whose: str, stays: bool) -> None:
     policy = tmp_path / "policy-rc.d"
     policy.write_text(f"#!/bin/sh\n{whose}for the time of an installation\nexit 101\n")
     functions = (ROOT / "tools" / "setup.sh").read_text().partition("\ninstall_packages()")[0]
@@ -100,7 +102,9 @@ def test_readiness_is_announced_once_and_not_by_children(
 
 
 ALIKE = ("unshare", "--fork", "-m", "--propagation", "shared")
-"""Stays while the command runs: mounts whose other side is gone follow nobody."""
+"""The parent stays alive during the command, because a slave mount loses that status when its master is
+gone.
+"""
 
 
 @pytest.mark.parametrize(
@@ -112,7 +116,7 @@ ALIKE = ("unshare", "--fork", "-m", "--propagation", "shared")
     ],
 )
 @pytest.mark.root
-def test_the_daemon_knows_whether_its_mounts_end_with_it(before: tuple[str, ...], said: str) -> None:
+def test_daemon_detects_slave_mount_namespace(before: tuple[str, ...], said: str) -> None:
     done = subprocess.run(
         [*before, sys.executable, "-c", ASK], capture_output=True, text=True, check=True, cwd=ROOT
     )

@@ -1,4 +1,4 @@
-"""The locks hold what pyproject.toml asks for, and name no place to fetch it from."""
+"""The lock files satisfy pyproject.toml and name no package index."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 LOCKS = {"requirements.lock": "dev", "requirements-bench.lock": "bench"}
-"""And the extra that each is for."""
+"""The extra that each lock file covers."""
 
 
 def locked(name: str) -> dict[str, str]:
@@ -33,11 +33,11 @@ def test_every_dependency_is_locked_at_a_version_it_allows(name: str) -> None:
     for line in wanted:
         need = Requirement(line)
         pin = pins.get(canonicalize_name(need.name))
-        assert pin is not None, f"{need.name} is not in {name}: make it anew, see its head"
+        assert pin is not None, f"{need.name} is not in {name}: regenerate it as its header describes"
         assert need.specifier.contains(pin), f"{name} has {need.name} {pin}, not {need}"
 
 
-def test_what_two_locks_hold_they_hold_at_one_version() -> None:
+def test_locks_agree_on_shared_packages() -> None:
     first, second = map(locked, LOCKS)
     assert {name: first[name] for name in first.keys() & second} == {
         name: second[name] for name in first.keys() & second

@@ -1,4 +1,4 @@
-"""The guard of the suite bites: every way to unpickle raises, and an attempt that is swallowed is seen too."""
+"""The pickle guard makes every unpickling function raise, and records attempts whose error is swallowed."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ DATA = pickle.dumps([1])
         lambda: pysyncobj.pickle.load(io.BytesIO(DATA)),
     ],
 )
-def test_unpickling_raises_and_is_remembered(attempt, pickle_guard: PickleGuard) -> None:
+def test_unpickling_raises_and_is_recorded(attempt, pickle_guard: PickleGuard) -> None:
     with pytest.raises(AssertionError, match="unpickled"):
         attempt()
     assert pickle_guard.seen
     pickle_guard.seen.clear()
 
 
-def test_the_stock_library_may_be_shown(pickle_allowed: None) -> None:
+def test_pickle_allowed_disables_guard(pickle_allowed: None) -> None:
     assert pickle.loads(DATA) == [1]

@@ -1,4 +1,4 @@
-"""Sections of pages that commands write: their marks, what stands in them, and the charts."""
+"""Generated sections of the docs: their markers, content and charts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.bench.results import table
 MARKED = f"before\n{report.BEGIN.format('a.b')}\nold\n{report.END}\nafter\n"
 
 
-def test_a_section_is_replaced_and_nothing_else(tmp_path: Path) -> None:
+def test_only_the_section_is_replaced(tmp_path: Path) -> None:
     page, chart = tmp_path / "page.md", tmp_path / "charts/it.svg"
     page.write_text(MARKED.replace("old", "old ![It](charts/it.svg)"))
     chart.parent.mkdir()
@@ -28,7 +28,7 @@ def test_a_section_is_replaced_and_nothing_else(tmp_path: Path) -> None:
         report.write(page, "a", "new")
 
 
-def test_what_is_interrupted_writes_nothing_and_tidies_up(tmp_path: Path) -> None:
+def test_interrupted_report_writes_nothing_and_cleans_up(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(MARKED)
     program = f"""
@@ -55,7 +55,7 @@ finally:
     assert page.read_text() == MARKED
 
 
-def test_every_bench_has_its_section_and_every_chart_is_there() -> None:
+def test_every_benchmark_has_its_section_and_charts() -> None:
     text = report.PERFORMANCE.read_text()
     writing = {
         path.stem
@@ -70,6 +70,6 @@ def test_every_bench_has_its_section_and_every_chart_is_there() -> None:
     assert shown == {f"charts/{path.name}" for path in (report.REFERENCE / "charts").glob("*")}
 
 
-def test_ours_stands_beside_theirs() -> None:
+def test_results_are_shown_side_by_side() -> None:
     figures = {"it (s)": {"they": [2.0, 4.0, 3.0], "swarmpy": [1500.0]}, "that": {"swarmpy": [0.12345]}}
     assert table(figures, "they")[2:] == ["| it (s) | 3 [2–4] | 1,500 | 500.00 |", "| that |  | 0.123 |  |"]

@@ -1,5 +1,5 @@
-"""The machine that a node runs on: installing the service, and checking that the machine is fit for it.
+"""Host setup: installing the service and checking the host's requirements.
 
-`installation` and `checks` decide, as pure functions. `probe` reads the machine and `changes` writes to it.
-The package uses the standard library only, because the command line imports it.
+`installation` and `checks` are pure functions. `probe` reads the host's state and `changes` modifies it. The
+package uses only the standard library, because the CLI imports it.
 """

@@ -1,4 +1,4 @@
-"""Changes to the machine, which can be described (for --dry-run) or applied."""
+"""Changes to the host, which can be described (for --dry-run) or applied."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class InstallError(Exception):
-    """The service cannot be installed or removed. The message says why and what to do."""
+    """The service cannot be installed or removed. The message gives the cause and the fix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,14 +30,14 @@ class Write:
         return f"{'create' if self.before is None else 'update'} {self.path}"
 
     def diff(self) -> list[str]:
-        """The changed lines."""
+        """Return the changed lines."""
         lines = difflib.unified_diff(
             (self.before or "").splitlines(), self.text.splitlines(), lineterm="", n=0
         )
         return [line for line in list(lines)[2:] if not line.startswith("@@")]
 
     def apply(self) -> None:
-        """Raises OSError."""
+        """Write the file. Raises OSError."""
         target = self.path.resolve()
         target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         descriptor, temporary = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
@@ -65,7 +65,7 @@ class Remove:
         return f"remove {self.path}"
 
     def apply(self) -> None:
-        """Raises OSError."""
+        """Remove the path. Raises OSError."""
         if not self.path.is_dir():
             self.path.unlink(missing_ok=True)
         elif not any(self.path.iterdir()):
@@ -84,7 +84,7 @@ class Run:
         return f"run {shlex.join(self.command)}" + (f" (as {self.user})" if self.user else "")
 
     def apply(self) -> None:
-        """Raises InstallError or OSError."""
+        """Run the command. Raises InstallError or OSError."""
         done = run(self.command, self.user)
         if done.returncode:
             raise InstallError((done.stderr or done.stdout).strip() or f"exit status {done.returncode}")

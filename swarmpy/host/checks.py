@@ -10,7 +10,7 @@ from typing import Any, Literal
 from swarmpy.host import versions
 
 PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
-"""What a node listens on by default: cluster management, VXLAN, and probes between nodes."""
+"""A node's default ports: cluster management, VXLAN, and probes between nodes."""
 OPTIONAL_MODULES = {
     "ip_vs": "--balancer ipvs",
     "ip_vs_rr": "--balancer ipvs",
@@ -18,9 +18,9 @@ OPTIONAL_MODULES = {
 }
 MIB = 1 << 20
 DISK_NEEDED, DISK_ADVISED = 64 * MIB, 1024 * MIB
-"""A manager refuses to start with less than the first."""
+"""Free disk space in bytes. A manager refuses to start with less than `DISK_NEEDED`."""
 RENEWAL_OVERDUE = 0.9
-"""The share of a certificate's lifetime by which the node should long have renewed it."""
+"""Fraction of a certificate's lifetime after which its renewal is overdue."""
 
 DENIED = "no permission to connect"
 
@@ -39,7 +39,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """What is known of this machine and its node."""
+    """The observed state of this host and its node."""
 
     now: datetime
     kernel: str
@@ -55,7 +55,7 @@ class Observed:
     daemon_error: str = ""
     bound_ports: frozenset[tuple[int, str]] = frozenset()
     managers: Mapping[str, str] = field(default_factory=dict)
-    """By manager address: why it cannot be connected to, or ""."""
+    """The connection error for each manager address; "" if it is reachable."""
     free_bytes: Mapping[str, int] = field(default_factory=dict)
     clock_synchronized: bool | None = True
 
@@ -67,7 +67,7 @@ class Observed:
 
 
 def findings(seen: Observed) -> list[Finding]:
-    """The results of all checks that apply."""
+    """Run all applicable checks."""
     checks = (_daemon, _engine, _docker_swarm, _kernel, _ports, _disk, _clock, _quorum, _certificate)
     return [finding for check in checks for finding in check(seen)]
 
@@ -96,7 +96,7 @@ def _engine(seen: Observed) -> Iterator[Finding]:
             "engine",
             "error",
             seen.engine_config_error,
-            "Do so before the Engine's next start, which would fail.",
+            "Fix this before the Engine restarts, or it will fail to start.",
         )
     if seen.engine is None:
         yield _unanswered("engine", seen.engine_error, "Run `systemctl start docker`.")
@@ -109,12 +109,12 @@ def _engine(seen: Observed) -> Iterator[Finding]:
             f"Docker Engine {version} writes a container's overlay address to /etc/hosts as ::ffff:ADDRESS, "
             "which `hostname -i` and getaddrinfo then return"
         )
-        yield Finding("engine", "warning", message, "If a program trips over that, upgrade to Engine 29.1.")
+        yield Finding("engine", "warning", message, "If this breaks a program, upgrade to Engine 29.1.")
     else:
         yield Finding("engine", "ok", f"Docker Engine {version}")
     if not seen.engine.get("LiveRestoreEnabled"):
         message = "live-restore is off, so restarting the Engine stops its containers"
-        fix = "Run `swarmpy install`. If it stays off, `journalctl -u docker` says why."
+        fix = "Run `swarmpy install`. If it stays off, check `journalctl -u docker`."
         yield Finding("engine", "warning", message, fix)
 
 
@@ -129,7 +129,7 @@ def _docker_swarm(seen: Observed) -> Iterator[Finding]:
 
 
 def in_docker_swarm(engine: Json) -> bool:
-    """By the Engine's own /info."""
+    """Return whether the Engine's /info shows that it is part of a Docker swarm."""
     return bool((engine.get("Swarm") or {}).get("LocalNodeState", "inactive") != "inactive")
 
 
@@ -162,7 +162,7 @@ def _ports(seen: Observed) -> Iterator[Finding]:
         taken = [f"{port}/{protocol}" for port, protocol in PORTS if (port, protocol) in seen.bound_ports]
         if not taken:
             yield Finding("ports", "ok", "2377/tcp, 4789/udp and 7946/udp are free")
-        elif seen.status is not None:  # a daemon that does not answer may hold them itself
+        elif seen.status is not None:  # an unresponsive daemon may hold them itself
             fix = "Find the program with `ss -lnptu` and stop it."
             yield Finding("ports", "error", f"already in use: {', '.join(taken)}", fix)
         return
@@ -225,7 +225,7 @@ def _certificate(seen: Observed) -> Iterator[Finding]:
     start, end = (datetime.fromisoformat(certificate[key]) for key in ("not_before", "not_after"))
     until = f"{end:%Y-%m-%d %H:%M} UTC"
     if seen.now < start:
-        message = f"not valid before {start:%Y-%m-%d %H:%M} UTC, so this machine's clock is behind"
+        message = f"not valid before {start:%Y-%m-%d %H:%M} UTC, so this host's clock is behind"
         yield Finding("certificate", "error", message, "Set the clock.")
     elif seen.now > end:
         fix = "If the clock is right, run `swarmpy leave --force` and join again."

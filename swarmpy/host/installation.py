@@ -1,6 +1,6 @@
-"""Plans `swarmpy install` and `swarmpy uninstall`: pure functions from the machine's state to changes.
+"""Plans `swarmpy install` and `swarmpy uninstall`: pure functions from the host's state to changes.
 
-Whatever stands in the way is raised while planning, so a refused command has changed nothing.
+All preconditions are checked during planning, so a rejected command changes nothing.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ CONTEXT = "swarmpy"
 API = "unix:///run/swarmpy/swarmpy.sock"
 
 _PROGRAM = "/usr/bin/env swarmpy"
-"""How the packaged unit names the program."""
+"""The command as written in the packaged unit."""
 _LIVE_RESTORE = "live-restore"
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The state that installing depends on."""
+    """The host state that installation depends on."""
 
     kernel: str
     systemd: bool
     python: str
     """The interpreter that has swarmpy."""
     files: Mapping[Path, str] = field(default_factory=dict)
-    """Those of FILES that exist."""
+    """The content of each of `FILES` that exists."""
     modules: tuple[str, ...] = ()
     """The kernel modules that swarmpy uses and that can be loaded here."""
     engine_unit: str = ""
@@ -48,13 +48,15 @@ class Machine:
     engine_in_swarm: bool = False
     engine_live_restore: bool = False
     contexts: Mapping[str, str] = field(default_factory=dict)
-    """By user who should have the docker context: its present endpoint, or ""."""
+    """For each user who should have the docker context, its current endpoint or ""."""
     in_cluster: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What installing changed in files that are not ours, so that uninstalling undoes only that."""
+    """The changes that installation made outside swarmpy's own files, so that uninstall reverts only
+    those.
+    """
 
     version: int = 1
     live_restore_was: str = ""
@@ -64,7 +66,7 @@ class Record:
 
 
 def install(machine: Machine, packaged_unit: str) -> list[Change]:
-    """The changes that install or upgrade the service. Raises InstallError."""
+    """Return the changes that install or upgrade the service. Raises InstallError."""
     _require_fit(machine)
     record = _record(machine)
     live_restore, was = _enable_live_restore(machine)
@@ -93,11 +95,11 @@ def install(machine: Machine, packaged_unit: str) -> list[Change]:
 
 
 def uninstall(machine: Machine, *, force: bool) -> list[Change]:
-    """The changes that undo `install`. Volumes, images and the Engine stay. Raises InstallError."""
+    """Return the changes that undo `install`, keeping volumes, images and the Engine. Raises InstallError."""
     if machine.in_cluster and not force:
         raise InstallError(
-            "this node is part of a cluster, and its containers and firewall rules would be left behind. Run "
-            "`swarmpy leave` first, or use --force to remove the service all the same"
+            "this node is part of a cluster, and its containers and firewall rules would be left "
+            "behind. Run `swarmpy leave` first, or use --force to remove the service anyway"
         )
     record = _record(machine)
     changes: list[Change] = [
@@ -121,7 +123,7 @@ def uninstall(machine: Machine, *, force: bool) -> list[Change]:
 
 
 def recorded_users(files: Mapping[Path, str]) -> tuple[str, ...]:
-    """The users for whom an earlier installation created the docker context. Raises InstallError."""
+    """Return the users for whom an earlier installation created the docker context. Raises InstallError."""
     return _parse_record(files.get(RECORD)).contexts
 
 
@@ -145,13 +147,13 @@ def _require_fit(machine: Machine) -> None:
     start = re.search(r"^ExecStart=.* daemon\b(.*)", machine.files.get(UNIT, ""), re.MULTILINE)
     if start and (edited := start[1].replace("--group docker", "").replace("$SWARMPY_OPTS", "").strip()):
         raise InstallError(
-            f"{UNIT} would be replaced, but it gives the daemon options of your own ({edited}). Move them "
-            'to SWARMPY_OPTS="..." in /etc/default/swarmpy and remove them from the unit'
+            f"{UNIT} would be replaced, but it passes custom options to the daemon ({edited}). Move "
+            'them to SWARMPY_OPTS="..." in /etc/default/swarmpy and remove them from the unit'
         )
 
 
 def _enable_live_restore(machine: Machine) -> tuple[list[Change], str]:
-    """The change, and what the setting was before it."""
+    """Return the changes that enable live-restore, and its previous setting."""
     config = engine_config(machine.files)
     # dockerd refuses to start if an option is both a flag and in the file.
     is_flag = re.search(rf"^[^#\n]*--{_LIVE_RESTORE}\b", machine.engine_unit, re.MULTILINE)
@@ -174,7 +176,7 @@ def _restore_live_restore(machine: Machine, was: str) -> list[Change]:
 
 
 def engine_config(files: Mapping[Path, str]) -> dict[str, Any]:
-    """The content of daemon.json. Raises InstallError."""
+    """Parse daemon.json. Raises InstallError."""
     try:
         config = json.loads(files.get(DAEMON_JSON, "").strip() or "{}")
     except (ValueError, RecursionError) as error:
@@ -214,5 +216,5 @@ def _systemctl(*words: str) -> Run:
 
 
 def _systemd_quoted(path: str) -> str:
-    """The path as the first word of ExecStart."""
+    """Quote `path` as the first word of ExecStart."""
     return '"' + path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'

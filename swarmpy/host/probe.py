@@ -1,4 +1,4 @@
-"""Reads the state of this machine, without changing it. Most of it needs no root."""
+"""Read-only inspection of the host. Most of it does not require root."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _TCP_LISTEN = "0A"
 
 
 def files(paths: Iterable[Path]) -> dict[Path, str]:
-    """The text of those that exist. Raises InstallError."""
+    """Return the text of each of `paths` that exists. Raises InstallError."""
     found = {}
     for path in paths:
         try:
@@ -49,7 +49,7 @@ def files(paths: Iterable[Path]) -> dict[Path, str]:
 
 
 def output(*command: str, user: str = "") -> str | None:
-    """What a program prints; None if it fails or is not installed."""
+    """Return a program's output, or None if it fails or is not installed."""
     try:
         done = run(command, user)
     except OSError:
@@ -58,7 +58,7 @@ def output(*command: str, user: str = "") -> str | None:
 
 
 def docker_contexts(name: str, users: Iterable[str]) -> dict[str, str]:
-    """By user who exists and can run `docker`: the endpoint of their context of this name, or ""."""
+    """Return the endpoint of the docker context `name` (or "") for each user who can run `docker`."""
     found = {}
     for user in dict.fromkeys(users):
         with suppress(KeyError):
@@ -70,13 +70,13 @@ def docker_contexts(name: str, users: Iterable[str]) -> dict[str, str]:
 
 
 def loadable_modules(root: Path = Path("/")) -> tuple[str, ...]:
-    """Those of MODULES that the running kernel has as modules."""
+    """Return the `MODULES` that the running kernel has as loadable modules."""
     listed = _listed_modules(root, "modules.dep")
     return tuple(name for name in MODULES if name in listed)
 
 
 def missing_modules(root: Path = Path("/")) -> frozenset[str] | None:
-    """Those of MODULES that are neither built in nor loadable; None if the kernel does not tell."""
+    """Return the `MODULES` that are neither built in nor loadable, or None if that cannot be determined."""
     release = os.uname().release
     config = _text(root / "proc/config.gz") or _text(root / f"boot/config-{release}")
     listed = _listed_modules(root, "modules.dep") | _listed_modules(root, "modules.builtin")
@@ -103,7 +103,7 @@ def _text(path: Path) -> str:
 
 
 def has_libnftables() -> bool:
-    """Whether the library that programs the firewall and the load balancers can be loaded."""
+    """Return whether libnftables, which programs the firewall and load balancers, can be loaded."""
     try:
         ctypes.CDLL("libnftables.so.1")
     except OSError:
@@ -112,7 +112,7 @@ def has_libnftables() -> bool:
 
 
 def bound_ports() -> frozenset[tuple[int, str]]:
-    """(port, "tcp" or "udp") of listening and bound sockets."""
+    """Return (port, "tcp" or "udp") for all listening TCP and bound UDP sockets."""
     found = set()
     for table in ("tcp", "tcp6", "udp", "udp6"):
         for line in _text(Path("/proc/net", table)).splitlines()[1:]:
@@ -123,7 +123,7 @@ def bound_ports() -> frozenset[tuple[int, str]]:
 
 
 def connect_error(address: str) -> str:
-    """Why a TCP connection to HOST:PORT fails; "" if it does not."""
+    """Try a TCP connection to HOST:PORT and return the error, or "" on success."""
     host, _, port = address.rpartition(":")
     try:
         socket.create_connection((host.strip("[]"), int(port)), CONNECT_TIMEOUT).close()
@@ -133,7 +133,7 @@ def connect_error(address: str) -> str:
 
 
 def free_bytes(path: Path) -> int:
-    """Free space on the file system that holds the path, or would."""
+    """Return the free bytes on the file system that holds, or would hold, `path`."""
     for place in (path, *path.parents):
         with suppress(OSError):
             return shutil.disk_usage(place).free
@@ -141,7 +141,7 @@ def free_bytes(path: Path) -> int:
 
 
 def clock_synchronized() -> bool | None:
-    """Whether the kernel's clock is synchronized by NTP; None if systemd cannot be asked."""
+    """Return whether the clock is synchronized by NTP, or None if systemd cannot be queried."""
     return {"yes": True, "no": False}.get(
         output("timedatectl", "show", "--value", "-p", "NTPSynchronized") or ""
     )

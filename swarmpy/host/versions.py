@@ -9,18 +9,18 @@ OLDEST_ENGINE = (20, 10)
 
 
 def major_minor(version: str) -> tuple[int, int] | None:
-    """(5, 10) for "5.10.0-32-amd64"; None for a version such as "dev"."""
+    """Parse a version: (5, 10) for "5.10.0-32-amd64", None for one such as "dev"."""
     found = re.match(r"v?(\d{1,6})\.(\d{1,6})", version)
     return (int(found[1]), int(found[2])) if found else None
 
 
 def kernel_problem(release: str) -> str:
-    """Why a kernel of this release is not supported; "" if it is."""
+    """Return why this kernel release is not supported, or "" if it is."""
     return _too_old("Linux", release, OLDEST_KERNEL)
 
 
 def engine_problem(version: str) -> str:
-    """Why an Engine of this version is not supported; "" if it is."""
+    """Return why this Engine version is not supported, or "" if it is."""
     return _too_old("Docker Engine", version, OLDEST_ENGINE)
 
 

@@ -1,1 +1,1 @@
-"""Nouns: ids, specs, objects, the task lifecycle, codec, errors. Pure data, no behaviour of the cluster."""
+"""The data model: IDs, specs, objects, task lifecycle, codec and errors. Contains no cluster logic."""

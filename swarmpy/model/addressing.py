@@ -1,7 +1,6 @@
-"""Addresses and subnets as texts: what they are, and which lie in which.
+"""Parsing and comparison of IP addresses and subnets given as strings.
 
-What belongs here: reading them, with a memory, since the same few are asked about all the time. What does
-not: which are given away (plan/allocator/pools.py).
+Results are cached, because the same few subnets are parsed repeatedly.
 """
 
 from __future__ import annotations
@@ -12,50 +11,48 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_interface, ip_net
 
 AnyNetwork = IPv4Network | IPv6Network
 _INTERFACE = re.compile(r"(?![0-9.]+\Z|localhost\Z|.*[/:\[\]])[!-~]{1,15}")
-"""Linux takes more, but whoever writes digits and dots only, brackets or localhost means an address."""
+"""Stricter than Linux: brackets, "localhost" and names made of only digits and dots indicate an address."""
 
 
 @lru_cache(maxsize=20_000)
 def parse(subnet: str) -> AnyNetwork:
-    """The subnet. Raises ValueError where it is none or has host bits set."""
+    """Parse a CIDR subnet. Raises ValueError if it is invalid or has host bits set."""
     return ip_network(subnet)
 
 
 def subnet_hint(subnet: str) -> str:
-    """What to write instead of a subnet that `parse` refuses."""
+    """Suggest a correction for a subnet that `parse` rejects."""
     try:
-        return (
-            f"{strip_prefix(subnet)} is an address inside of {ip_network(subnet, strict=False)}; write that"
-        )
+        return f"{strip_prefix(subnet)} has host bits set; use {ip_network(subnet, strict=False)}"
     except ValueError:
-        return "it should be an address and a length, like 10.20.0.0/24 or fd00:20::/64"
+        return "expected CIDR notation, such as 10.20.0.0/24 or fd00:20::/64"
 
 
 def strip_prefix(cidr: str) -> str:
-    """The address without its prefix length."""
+    """Return the address without its prefix length."""
     return cidr.partition("/")[0]
 
 
 def overlaps(left: str, right: str) -> bool:
-    """Whether two subnets share an address."""
+    """Return whether two subnets overlap."""
     first, second = parse(left), parse(right)
-    # Of different versions: nothing to compare.
+    # Subnets of different IP versions cannot be compared.
     return first.version == second.version and first.overlaps(second)
 
 
 @lru_cache(maxsize=20_000)
 def in_subnet(address: str, subnet: str) -> bool:
-    """Whether the address (with or without prefix length) lies in the subnet."""
+    """Return whether `address` (with or without a prefix length) is in `subnet`."""
     ip = ip_interface(address).ip
     net = parse(subnet)
     return ip.version == net.version and ip in net
 
 
 def is_interface(name: str) -> bool:
-    """Whether that is a network interface's name, and neither an address nor a mistyped one."""
+    """Return whether `name` is an interface name rather than a valid or mistyped address."""
     return _INTERFACE.fullmatch(name) is not None
 
 
 def offset(address: str, subnet: str) -> int:
-    """How far an address (without prefix length) is from the beginning of its subnet."""
+    """Return the offset of `address` (without a prefix length) from the start of `subnet`."""
     return int(ip_address(address)) - int(parse(subnet).network_address)

@@ -1,10 +1,7 @@
-"""The codec: typed structs to bytes and back, strict about types, with the path of what is wrong.
+"""Type-checked msgpack codec for Raft log entries, state images and commands.
 
-Used for log entries, images of the world and commands between managers. What does not belong here: frames,
-checksums and sealing (adapters/raft), untyped bodies (adapters/wire).
-
-Nodes of two versions work together while a cluster is upgraded. What must not lose anything on the way is
-`Whole`; what nodes merely tell each other is read by `heard`.
+Nodes of two versions coexist during an upgrade. Data that must not lose fields derives from `StrictStruct`.
+Informational messages between nodes are read with `decode_lenient`.
 """
 
 from __future__ import annotations
@@ -22,28 +19,31 @@ _DECODERS: dict[Any, msgspec.msgpack.Decoder[Any]] = {}
 
 
 class CodecError(ValueError):
-    """The bytes are not what they should be; the text names the path."""
+    """Decoding failed. The message includes the path of the invalid field."""
 
 
 class StrictStruct(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Base of what is read whole or not at all: with a field that this version does not know, it cannot be
-    read. A field that has its default is not written, so versions without that field can read the rest. That
-    is why a new field has an empty default, and why no default ever changes (tests/state/test_stored_fields.py)."""
+    """Base for structs that fail to decode if they contain an unknown field.
+
+    Fields at their default are omitted, so an older version can decode a struct until a new field is used. A
+    new field must therefore have an empty default, and defaults must never change
+    (tests/state/test_stored_fields.py).
+    """
 
 
 def encode(value: Any) -> bytes:
-    """msgpack of a struct or of builtins."""
+    """Encode a struct or builtin value as msgpack."""
     return _ENCODER.encode(value)
 
 
 def decode(kind: type[T], data: bytes | memoryview) -> T:
-    """Decode and check types. Raises CodecError with the path of what is wrong."""
+    """Decode `data` as `kind`. Raises CodecError with the path of the invalid field."""
     result: T = decode_any(kind, data)
     return result
 
 
 def decode_any(kind: Any, data: bytes | memoryview) -> Any:
-    """`decode` for what is not a class, such as a union."""
+    """Like `decode`, for types that are not classes, such as unions."""
     decoder = _DECODERS.get(kind)
     if decoder is None:
         decoder = _DECODERS[kind] = msgspec.msgpack.Decoder(kind)
@@ -54,8 +54,10 @@ def decode_any(kind: Any, data: bytes | memoryview) -> Any:
 
 
 def decode_lenient(kind: Any, body: Any) -> Any:
-    """What another node said, as `kind`. It may run a later version: fields that this one does not know are
-    left out. Raises ValueError with the path of what is wrong."""
+    """Convert a message from another node to `kind`, ignoring fields added by newer versions.
+
+    Raises ValueError with the path of the invalid field.
+    """
     try:
         return msgspec.convert(body, kind)
     except msgspec.ValidationError:
@@ -68,7 +70,7 @@ def _type_info(kind: Any) -> inspect.Type:
 
 
 def _drop_unknown_fields(kind: inspect.Type, value: Any) -> Any:
-    """The value without fields that its type does not have."""
+    """Return `value` without the fields that `kind` does not declare."""
     if isinstance(kind, inspect.UnionType) and isinstance(value, dict):
         structs = (item for item in kind.types if isinstance(item, inspect.StructType))
         kind = next(

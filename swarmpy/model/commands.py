@@ -1,8 +1,7 @@
-"""Commands: what users, nodes and the managers' own services ask the leader to do.
+"""Commands: write requests to the leader from users, nodes and the managers' own services.
 
-A command is admitted by plan/admission (validated against the present world) and becomes changes; its answer
-is a Result. Commands cross the wire from followers to the leader, so they are plain data.
-What does not belong here: how they are carried out (plan/), HTTP (api/).
+Admission (plan/admission) validates a command against the cluster state and turns it into changes and a
+`Result`. Followers forward commands to the leader, so they are plain data.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from swarmpy.model.objects import Attachment, Cluster, NodeDescription, TaskStat
 
 
 class Command(codec.StrictStruct, frozen=True, kw_only=True):
-    """Base. `request_id` makes retries apply once ("" for commands that are naturally idempotent)."""
+    """Base class. `request_id` deduplicates retries; it is "" for naturally idempotent commands."""
 
     request_id: str = ""
 
 
 class InitCluster(Command, frozen=True, kw_only=True, tag="init-cluster"):
-    """The first command of a cluster: the cluster object and its first node."""
+    """Create the cluster object and the first node. The first command of every cluster."""
 
     cluster: Cluster
     node_id: str
@@ -33,13 +32,13 @@ class InitCluster(Command, frozen=True, kw_only=True, tag="init-cluster"):
     description: NodeDescription
     availability: str = "active"
     data_address: str = ""
-    """Address of its VXLAN endpoint, "" for `address`."""
+    """VXLAN endpoint address; "" means `address`."""
     listen_port: int = 0
-    """Where its wire server listens; 0 for the port of `manager_address`."""
+    """RPC server port; 0 means the port of `manager_address`."""
 
 
 class UpdateCluster(Command, frozen=True, kw_only=True, tag="update-cluster"):
-    """POST /swarm/update. New tokens are drawn by the shell; empty ones are kept as they are."""
+    """POST /swarm/update. The caller generates new tokens; an empty value keeps the current one."""
 
     version: int
     spec: str
@@ -49,24 +48,25 @@ class UpdateCluster(Command, frozen=True, kw_only=True, tag="update-cluster"):
 
 
 class AddPools(Command, frozen=True, kw_only=True, tag="add-pools"):
-    """POST /swarmpy/v1/address-pools: more ranges from which networks get their subnets."""
+    """POST /swarmpy/v1/address-pools: add ranges from which network subnets are allocated."""
 
     pools: tuple[str, ...]
 
 
 class CreateService(Command, frozen=True, kw_only=True, tag="create-service"):
-    """POST /services/create. `id` is drawn by the shell."""
+    """POST /services/create. The caller generates `id`."""
 
     id: str
     spec: str
     auth: str = ""
     fallback_name: str = ""
-    """Name to use where the spec has none."""
+    """Name to use if the spec has none."""
 
 
 class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
-    """POST /services/{id}/update. `service` is the full id. `auth_from`: spec or previous-spec.
-    `rollback`: "" or previous."""
+    """POST /services/{id}/update. `service` is a full ID, `auth_from` is "spec" or "previous-spec", and
+    `rollback` is "" or "previous".
+    """
 
     service: str
     version: int
@@ -77,20 +77,20 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
 
 
 class RemoveService(Command, frozen=True, kw_only=True, tag="remove-service"):
-    """DELETE /services/{id}; `service` is a full id."""
+    """DELETE /services/{id}. `service` is a full ID."""
 
     service: str
 
 
 class CreateNetwork(Command, frozen=True, kw_only=True, tag="create-network"):
-    """POST /networks/create for an overlay network. `id` is drawn by the shell; `spec` is the body sent."""
+    """POST /networks/create for a cluster network. The caller generates `id`; `spec` is the request body."""
 
     id: str
     spec: str
 
 
 class RemoveNetwork(Command, frozen=True, kw_only=True, tag="remove-network"):
-    """DELETE /networks/{id}; `network` is a full id."""
+    """DELETE /networks/{id}. `network` is a full ID."""
 
     network: str
 
@@ -135,9 +135,11 @@ class RemoveFile(FileCommand, frozen=True, kw_only=True, tag="remove-file"):
 
 
 class AttachContainer(Command, frozen=True, kw_only=True, tag="attach-container"):
-    """A node's container takes places in networks, besides those that it has; what is said again changes
-    nothing. `id` is the guest's, drawn by the node. `networks`: by id or as users name
-    them; their addresses, with or without prefix length, are those that are asked for (none: any)."""
+    """Attach a standalone container to additional networks. Idempotent.
+
+    The node generates `id`. `networks` are referenced by ID or name. Their addresses, with or without a
+    prefix length, are requests; if there are none, any free address is allocated.
+    """
 
     id: str
     node: str
@@ -148,7 +150,7 @@ class AttachContainer(Command, frozen=True, kw_only=True, tag="attach-container"
 
 
 class DetachContainer(Command, frozen=True, kw_only=True, tag="detach-container"):
-    """A node's container gives up its places in these networks (full ids), () in all."""
+    """Detach a standalone container from `networks` (full IDs), or from all networks if empty."""
 
     id: str
     node: str
@@ -171,7 +173,9 @@ class RemoveNode(Command, frozen=True, kw_only=True, tag="remove-node"):
 
 
 class JoinNode(Command, frozen=True, kw_only=True, tag="join-node"):
-    """A node presented a valid token and got a certificate. `id` is drawn by the shell."""
+    """Register a node that presented a valid token and was issued a certificate. The caller generates
+    `id`.
+    """
 
     id: str
     role: Role
@@ -180,21 +184,21 @@ class JoinNode(Command, frozen=True, kw_only=True, tag="join-node"):
     hostname: str = ""
     availability: str = "active"
     data_address: str = ""
-    """Address of its VXLAN endpoint, "" for `address`."""
+    """VXLAN endpoint address; "" means `address`."""
     listen_port: int = 0
-    """Where its wire server listens, or would as a manager; 0 where the node did not say."""
+    """Port that the node's RPC server uses when it is a manager; 0 if not reported."""
     feature_level: int = 0
 
 
 class RenewCertificate(Command, frozen=True, kw_only=True, tag="renew-certificate"):
-    """A node got a new certificate."""
+    """Record a node's renewed certificate."""
 
     node: str
     certificate: str
 
 
 class SetRole(Command, frozen=True, kw_only=True, tag="set-role"):
-    """The role service carried out a promotion or demotion. `manager_address` "" gives up the seat."""
+    """Record a completed promotion or demotion. An empty `manager_address` means no Raft membership."""
 
     node: str
     role: Role
@@ -202,7 +206,7 @@ class SetRole(Command, frozen=True, kw_only=True, tag="set-role"):
 
 
 class ObserveNode(Command, frozen=True, kw_only=True, tag="observe-node"):
-    """The dispatcher saw a node's session begin, break, fall silent or end with a goodbye."""
+    """Record that the dispatcher saw a node's session start, break, time out or close gracefully."""
 
     node: str
     state: NodeState
@@ -210,30 +214,30 @@ class ObserveNode(Command, frozen=True, kw_only=True, tag="observe-node"):
     address: str = ""
     description: NodeDescription | None = None
     silent_ns: int = 0
-    """For how long the node had not been heard when this was seen: the state began that much earlier."""
+    """Time since the node's last message, in ns. The state change is backdated by this much."""
 
 
 class ObserveHostAlive(Command, frozen=True, kw_only=True, tag="observe-machine"):
-    """The machine of a silent node answered the leader just now."""
+    """Record that the host of an unresponsive node just answered the leader's probe."""
 
     node: str
 
 
 class ReportTasks(Command, frozen=True, kw_only=True, tag="report-tasks"):
-    """An agent's report on its own tasks: (task id, status), latest per task."""
+    """An agent's report on its own tasks: the latest (task ID, status) of each."""
 
     node: str
     statuses: tuple[tuple[str, TaskStatus], ...]
 
 
 class LeaveCluster(Command, frozen=True, kw_only=True, tag="leave"):
-    """A node said goodbye: it is down at once."""
+    """Mark a node down immediately because it left the cluster."""
 
     node: str
 
 
 class DaemonStopping(Command, frozen=True, kw_only=True, tag="daemon-ends"):
-    """A node's daemon ends because it was told to; `machine`: because the machine shuts down."""
+    """Record a graceful daemon shutdown. `host_shutdown` is set if the host is shutting down too."""
 
     node: str
     host_shutdown: bool = msgspec.field(default=False, name="machine")
@@ -271,8 +275,10 @@ AnyCommand = (
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """What an admitted command answers: the id of its object, and warnings for the user. `index` is the
-    log index at which its changes were applied (set by the writer)."""
+    """The result of an admitted command: the object's ID and warnings for the user.
+
+    The writer sets `index` to the Raft log index at which the changes were applied.
+    """
 
     id: str = ""
     warnings: tuple[str, ...] = ()
@@ -280,6 +286,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def decode_command(data: bytes) -> AnyCommand:
-    """The command in these bytes. Raises codec.CodecError with the path of what is wrong."""
+    """Decode a command. Raises codec.CodecError with the path of the invalid field."""
     command: AnyCommand = codec.decode_any(AnyCommand, data)
     return command

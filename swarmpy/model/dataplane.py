@@ -1,8 +1,7 @@
-"""What a node's kernel is to hold for its networks: links, forwarding, balancers, and questions of names.
+"""Data plane value types: links, forwarding entries, load balancer tables and DNS queries.
 
-The values that cross ports/network; judgement (plan/agent/network/reconcile, plan/agent/network/dns) makes them of network
-tables. Addresses are texts without a prefix length unless they are called CIDR. A *sandbox* is the path of a
-network namespace.
+plan/agent/network derives them from network tables, and they are passed through ports/network. Addresses are
+strings without a prefix length unless described as CIDR. A *sandbox* is the path of a network namespace.
 """
 
 from __future__ import annotations
@@ -13,8 +12,11 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A network's links on this node: a namespace with a bridge that has `gateways` (CIDR), and a VXLAN
-    device. `local` is this node's VXLAN endpoint; `mtu` is that of the overlay."""
+    """A network's devices on this node: a namespace with a bridge and a VXLAN device.
+
+    `gateways` (CIDR) are the bridge's addresses, `local` is this node's VXLAN endpoint, and `mtu` is the
+    overlay MTU.
+    """
 
     network_id: str
     vni: int
@@ -23,13 +25,12 @@ class Link:
     port: int = 4789
     gateways: tuple[str, ...] = ()
     bridge_mac: str = ""
-    """MAC of the bridge; "" where any will do (the ingress network tells nodes apart by it)."""
+    """MAC address of the bridge; "" for any. The ingress network identifies nodes by it."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Neighbor:
-    """A station of the network on another node: frames for `mac` go to `vtep`, and requests for its
-    addresses are answered with `mac`."""
+    """A remote endpoint. Frames for `mac` go to `vtep`, and its `addresses` resolve to `mac`."""
 
     mac: str
     vtep: str
@@ -38,8 +39,10 @@ class Neighbor:
 
 @dataclass(frozen=True, slots=True)
 class VethPort:
-    """One end of a pair of links: the other end is a port of the network's bridge. `endpoint_id` is the
-    Engine's endpoint, `task_id` whose it is ("" if nobody's)."""
+    """A veth pair with one end on the network's bridge.
+
+    `endpoint_id` is the Engine's endpoint, and `task_id` its owner ("" if none).
+    """
 
     endpoint_id: str
     network_id: str
@@ -50,8 +53,11 @@ class VethPort:
 
 @dataclass(frozen=True, slots=True)
 class ObservedLink:
-    """A network's links as the kernel has them. `link` is None where they are not whole (made again then).
-    `neighbours` by MAC; `plugs` are the endpoint ids with a port in the bridge."""
+    """A network's devices as observed in the kernel.
+
+    `link` is None if they are incomplete and must be recreated. `neighbours` is keyed by MAC address; `plugs`
+    holds the bridge's veth ports by endpoint ID.
+    """
 
     network_id: str
     link: Link | None
@@ -61,8 +67,7 @@ class ObservedLink:
 
 @dataclass(frozen=True, slots=True, order=True)
 class VirtualService:
-    """A virtual address and the addresses that it stands for; all protocols and ports. IPv4 and IPv6 are
-    separate ones."""
+    """A VIP and its backends, for all protocols and ports. IPv4 and IPv6 have separate entries."""
 
     vip: str
     backends: tuple[str, ...]
@@ -70,9 +75,12 @@ class VirtualService:
 
 @dataclass(frozen=True, slots=True, order=True)
 class MeshPort:
-    """A published port in the ingress namespace: new connections go to `backends` in turn, at `target`; those
-    over IPv6 to the IPv6 ones. `snat`: they are made to come from the node's own ingress address.
-    `elsewhere`: those of the backends that are reached at another port than `target`, with that."""
+    """A published port in the ingress namespace.
+
+    New connections are distributed round-robin to port `target` of the `backends` of the same IP version.
+    `snat` rewrites their source to this node's ingress address. `elsewhere` lists (backend, port) for
+    backends that do not use `target`.
+    """
 
     protocol: str
     published: int
@@ -82,15 +90,17 @@ class MeshPort:
     elsewhere: tuple[tuple[str, int], ...] = ()
 
     def backend_ports(self) -> dict[str, int]:
-        """The port of each backend."""
+        """Return the target port of each backend."""
         return dict.fromkeys(self.backends, self.target) | dict(self.elsewhere)
 
 
 @dataclass(frozen=True, slots=True)
 class Return:
-    """Where a container on the ingress network sends replies: to the node (`mac` of its bridge, `address`
-    in the ingress network) through which the connection came in. `number` is its mark and table, from 1.
-    `address6` is for IPv6, "" where the node has none."""
+    """A return route from a container on the ingress network to the node that accepted the connection.
+
+    `mac` is that node's bridge MAC; `address` and `address6` ("" if none) are its ingress addresses.
+    `number`, from 1, is the connection mark and routing table.
+    """
 
     number: int
     mac: str
@@ -100,9 +110,11 @@ class Return:
 
 @dataclass(frozen=True, slots=True)
 class SandboxTable:
-    """All of ours in a container's namespace. `ingress_address` is its own address in the ingress network
-    ("" if it is not on it): the link that has it carries the returns. `ingress_address6` is its IPv6 one
-    there, "" where it has none."""
+    """Desired load balancer state of a container's namespace.
+
+    `ingress_address` and `ingress_address6` are the container's addresses on the ingress network ("" if
+    none). Return routes use the interface that has `ingress_address`.
+    """
 
     services: tuple[VirtualService, ...] = ()
     ingress_address: str = ""
@@ -112,9 +124,11 @@ class SandboxTable:
 
 @dataclass(frozen=True, slots=True)
 class MeshTable:
-    """All of ours for the routing mesh of this node, in its ingress namespace and in the host's.
-    `addresses`: this node's own in the ingress network, IPv4 first; without an IPv6 one it publishes nothing
-    over IPv6. `hosts`: (protocol, port, only address or interface, or "")."""
+    """Desired routing mesh state of this node's ingress and host namespaces.
+
+    `addresses` are the node's ingress addresses, IPv4 first; without an IPv6 address, nothing is published
+    over IPv6. `hosts` entries are (protocol, port, bind address or interface, or "" for all).
+    """
 
     network_id: str
     addresses: tuple[str, ...]
@@ -124,7 +138,7 @@ class MeshTable:
 
 @dataclass(frozen=True, slots=True, order=True)
 class L2Endpoint:
-    """Somebody in a network: a container, or a node's own end of the ingress network."""
+    """An endpoint on a network: a container, or a node's own interface on the ingress network."""
 
     mac: str
     address: str
@@ -132,9 +146,12 @@ class L2Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class FirewallTable:
-    """Who may speak to this node's VXLAN ports: `peers`, the other nodes' addresses (sorted). `local` is its
-    own. `sealed` is the port of encrypted networks, 0 where the node has none: only what came encrypted gets
-    there."""
+    """Desired state of the VXLAN firewall.
+
+    `peers` are the sorted addresses of the nodes allowed to reach the VXLAN ports, and `local` is this
+    node's. `sealed` is the port of encrypted networks (0 if there are none), which accepts only traffic that
+    arrived encrypted.
+    """
 
     local: str
     port: int = 4789
@@ -144,7 +161,7 @@ class FirewallTable:
 
 @dataclass(frozen=True, slots=True)
 class IpsecKey:
-    """A key from which nodes make those of their pairs; the number tells which one it is."""
+    """A numbered IPsec master key, from which the keys of each node pair are derived."""
 
     number: int
     key: bytes = field(repr=False)
@@ -152,9 +169,11 @@ class IpsecKey:
 
 @dataclass(frozen=True, slots=True)
 class IpsecTable:
-    """What is encrypted between this node (`local`) and its `peers`: everything to the UDP port `port`. What
-    is sent is encrypted with the secret that has the number `sending`, what is received may be with any of
-    `secrets`. Without secrets nothing passes but what the kernel could pass already."""
+    """Desired IPsec state: encrypt all traffic to UDP port `port` between `local` and `peers`.
+
+    Outbound traffic uses the key numbered `sending`; inbound traffic may use any of `secrets`. If `secrets`
+    is empty, only traffic that the kernel could already handle passes.
+    """
 
     local: str
     port: int
@@ -165,8 +184,10 @@ class IpsecTable:
 
 @dataclass(frozen=True, slots=True)
 class DnsQuery:
-    """A name asked for: lower case, without the final dot. `kind`: A, AAAA, PTR or another type's name.
-    `client` is the address it was asked from."""
+    """A DNS query from address `client`.
+
+    `name` is lower case without the trailing dot. `kind` is the record type: A, AAAA, PTR or another.
+    """
 
     network_id: str
     client: str
@@ -176,15 +197,18 @@ class DnsQuery:
 
 @dataclass(frozen=True, slots=True)
 class DnsAnswer:
-    """What we know of a name: `addresses` (of the kind that was asked; () for a name that exists without
-    such), or `name` for PTR. `upstream`: ask these servers instead (() for the node's own)."""
+    """The resolver's decision for a query.
+
+    `addresses` are of the queried type, and empty if the name exists without such records. `name` answers a
+    PTR query. With `forward`, the query goes to `upstream`, or to the node's own servers if that is empty.
+    """
 
     addresses: tuple[str, ...] = ()
     name: str = ""
     forward: bool = False
     refused: bool = False
-    """The name does not exist, and may not be asked of others."""
+    """The name does not exist and must not be forwarded."""
     upstream: tuple[str, ...] = ()
     passed: bool = False
-    """The client's resolver is to ask the next of the servers that it was told of."""
+    """The client's resolver should try its next configured server."""
     ttl: int = 600

@@ -1,8 +1,4 @@
-"""What a node says of its networks when it is examined (`net doctor`), and what is made of it.
-
-What belongs here: the shapes that cross between nodes and out of the API. What does not: judging
-(plan/network/diagnostics), looking (agent/network/diagnostics).
-"""
+"""Reports and findings of network diagnostics (`net doctor`), as sent between nodes and by the API."""
 
 from __future__ import annotations
 
@@ -10,7 +6,7 @@ import msgspec
 
 
 class UnderlayPath(msgspec.Struct, frozen=True):
-    """The underlay's way to a peer: whether it passes small datagrams, and those of `size` bytes whole."""
+    """An underlay probe result: whether small and unfragmented `size`-byte datagrams reach a peer."""
 
     peer: str
     size: int
@@ -19,7 +15,7 @@ class UnderlayPath(msgspec.Struct, frozen=True):
 
 
 class OverlayPath(msgspec.Struct, frozen=True):
-    """The way through a network to a task (or node, in the ingress network) on another node."""
+    """An overlay probe result for a task on another node, or for a node on the ingress network."""
 
     network_id: str
     node_id: str
@@ -29,7 +25,7 @@ class OverlayPath(msgspec.Struct, frozen=True):
 
 
 class RepairRecord(msgspec.Struct, frozen=True):
-    """Something that others had changed in the kernel and that the agent put right, `ago` seconds ago."""
+    """Kernel state drift that the agent repaired `ago` seconds ago."""
 
     network_id: str
     what: str
@@ -37,17 +33,20 @@ class RepairRecord(msgspec.Struct, frozen=True):
 
 
 class NetworkProblem(msgspec.Struct, frozen=True):
-    """What is not as it should be and could not be mended."""
+    """A problem that the agent could not repair."""
 
     network_id: str
     what: str
     help: str = ""
-    """What would help, where that is not what usually does."""
+    """Suggested fix, if it differs from the usual one."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """All that one node says. `digests`: of its tables, by network id; `paths` and `crossings`: those that
-    failed, of so many that were `tried`."""
+    """One node's diagnostics report.
+
+    `digests` are its table digests by network ID. `paths` and `overlay_paths` list the failed probes, out of
+    `tried`.
+    """
 
     node_id: str
     digests: dict[str, str] = {}
@@ -57,11 +56,11 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     overlay_paths: tuple[OverlayPath, ...] = msgspec.field(default=(), name="crossings")
     tried: int = 0
     unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
-    """Underlay addresses that its probes do not hear."""
+    """Underlay addresses that do not answer the node's probes."""
 
 
 class Finding(msgspec.Struct, frozen=True, order=True):
-    """One thing that a user reads. `kind`: problem, note or mended. Names, not ids."""
+    """A user-facing finding, with names instead of IDs. `kind` is "problem", "note" or "mended"."""
 
     kind: str
     node: str
@@ -71,8 +70,11 @@ class Finding(msgspec.Struct, frozen=True, order=True):
 
 
 class NetworkSyncStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How far a node is known to have followed a network: digest of the table that it was told, and the
-    cluster's version up to which its kernel is known to be as told."""
+    """A node's progress on one network.
+
+    `digest` is that of the last table sent to it. `version` is the cluster state version that its kernel is
+    known to have applied.
+    """
 
     digest: str
     version: int

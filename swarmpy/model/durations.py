@@ -1,7 +1,6 @@
-"""Durations as Go writes them: read by the command line (flags) and by the managers (labels).
+"""Parser for Go duration strings, used for CLI flags and labels.
 
-What belongs here: reading them. What does not: writing them for people (cli/format/human). Nothing of swarmpy is
-imported here, so that the command line starts at once.
+Imports nothing from swarmpy, so that the CLI starts fast.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ NANOSECONDS = {
 }
 _COMPONENT = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
 _MAX_LENGTH = 1000
-"""Characters: beyond that it is no slip of the hand, and slow to read."""
+"""Maximum length in characters. Longer input is slow to parse."""
 _INT64 = 2**63
 
 
 def parse_duration(text: str) -> int:
-    """Go's durations (`1h2m3.5s`, `300ms`, `-1s`, `0`) as nanoseconds. Raises ValueError with Go's words."""
+    """Parse a Go duration (`1h2m3.5s`, `300ms`, `-1s`, `0`) into ns. Raises ValueError with Go's message."""
     rest = text[1:] if text[:1] in ("-", "+") else text
     if rest == "0":
         return 0

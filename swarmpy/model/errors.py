@@ -1,26 +1,26 @@
-"""Refusals: the one way in which swarmpy says no to a user.
+"""User-facing errors.
 
-A refusal is a code from the small set below (gRPC's words, because Docker's clients read them in error texts)
-and one sentence. What does not belong here: HTTP statuses (api/errors.py) and exit codes (cli/).
+Each has a message and a gRPC status code name, because Docker clients look for those in error text.
+api/errors.py maps them to HTTP statuses.
 
-    Refusal
-    ├── InvalidArgument       the request itself is wrong
+    ClusterError
+    ├── InvalidArgument       invalid request
     ├── NotFound              no such object
-    ├── AlreadyExists         the name is taken
-    ├── FailedPrecondition    right request, wrong state of the cluster
-    ├── PermissionDenied      this caller may not
-    ├── Unimplemented         known to Swarm, not supported here: says so loudly
-    ├── Unknown               an expression that does not parse (Docker: 500 with this code)
-    ├── OutOfSequence         the object changed since it was read (Docker: 500 "update out of sequence")
-    ├── Unavailable           not now: no leader, no quorum, locked, not in a cluster; retry may help
-    └── Internal              our fault
+    ├── AlreadyExists         name conflict
+    ├── FailedPrecondition    valid request, wrong cluster state
+    ├── PermissionDenied      caller not authorized
+    ├── Unimplemented         Swarm feature that swarmpy does not support
+    ├── Unknown               unparsable expression (Docker: 500 with this code)
+    ├── OutOfSequence         stale object version (Docker: 500 "update out of sequence")
+    ├── Unavailable           no leader, no quorum, locked or not in a cluster; a retry may succeed
+    └── Internal              bug in swarmpy
 """
 
 from __future__ import annotations
 
 
 class ClusterError(Exception):
-    """Base of all refusals; `code` is the gRPC word, `message` one sentence for the user."""
+    """Base class of user-facing errors. `code` is the gRPC status code name."""
 
     code = "Unknown"
 
@@ -30,49 +30,49 @@ class ClusterError(Exception):
 
 
 class InvalidArgument(ClusterError):
-    """The request is malformed or asks for something that can never be."""
+    """The request is malformed or can never be satisfied."""
 
     code = "InvalidArgument"
 
 
 class NotFound(ClusterError):
-    """The object that the request names does not exist."""
+    """The requested object does not exist."""
 
     code = "NotFound"
 
 
 class AlreadyExists(ClusterError):
-    """Another object has that name."""
+    """Another object has the same name."""
 
     code = "AlreadyExists"
 
 
 class FailedPrecondition(ClusterError):
-    """The cluster's present state does not allow it."""
+    """The current cluster state does not allow the request."""
 
     code = "FailedPrecondition"
 
 
 class PermissionDenied(ClusterError):
-    """The caller's role does not allow it."""
+    """The caller's role does not allow the request."""
 
     code = "PermissionDenied"
 
 
 class Unimplemented(ClusterError):
-    """Swarm knows it, this version of swarmpy does not support it."""
+    """The request uses a Swarm feature that this version of swarmpy does not support."""
 
     code = "Unimplemented"
 
 
 class Unknown(ClusterError):
-    """Docker has no better code for it: a placement constraint that does not parse."""
+    """An error that Docker leaves unclassified, such as an unparsable placement constraint."""
 
     code = "Unknown"
 
 
 class OutOfSequence(ClusterError):
-    """The version index given is not the object's present one."""
+    """The given version index is not the object's current one."""
 
     code = "Unknown"
 
@@ -81,7 +81,7 @@ class OutOfSequence(ClusterError):
 
 
 class Unavailable(ClusterError):
-    """Not possible at the moment; trying again may help."""
+    """The request cannot be served now; a retry may succeed."""
 
     code = "Unavailable"
 
@@ -93,7 +93,7 @@ class Ambiguous(Unavailable):
 
 
 class Internal(ClusterError):
-    """A defect of swarmpy; details are in the daemon's log."""
+    """A bug in swarmpy. Details are in the daemon log."""
 
     code = "Internal"
 
@@ -106,5 +106,5 @@ _BY_NAME: dict[str, type[ClusterError]] = {
 
 
 def error_from_name(name: str, message: str) -> ClusterError:
-    """The refusal with this class name (as sent between nodes); an unknown name becomes Internal."""
+    """Rebuild an error from the class name sent by another node. An unknown name gives `Internal`."""
     return _BY_NAME.get(name, Internal)(message)

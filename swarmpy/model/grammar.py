@@ -22,22 +22,22 @@ _MAX_LENGTH = 1000
 
 
 def parse_size(text: str) -> int:
-    """Bytes in powers of 1024: `512m`, `1.5GiB`, `64`."""
+    """Parse a size (`512m`, `1.5GiB`, `64`) into bytes. Units are powers of 1024."""
     match = _SIZE.match(text)
     if match is None or match[1].count(".") > 1:
         raise ValueError(f"invalid size: '{text}'")
     number = float(match[1]) * 1024 ** _POWERS[(match[2] or "").lower()]
     if number >= _INT64:
-        raise ValueError(f"invalid size: '{text}': larger than any machine")
+        raise ValueError(f"invalid size: '{text}': value is too large")
     return int(number)
 
 
 def parse_nano_cpus(text: str) -> int:
-    """CPUs (`0.5`, `2`, `1/4`) as nano-CPUs."""
+    """Parse a CPU count (`0.5`, `2`, `1/4`) into nano-CPUs."""
     from fractions import Fraction
 
     try:
-        # Short exponents only: 1e999999999 would be written out.
+        # Limit the exponent: Fraction would expand 1e999999999 in full.
         if len(text) > _MAX_LENGTH or not _RATIONAL.fullmatch(text):
             raise ValueError(text)
         cpus = Fraction(text) * 10**9
@@ -46,12 +46,12 @@ def parse_nano_cpus(text: str) -> int:
     if cpus.denominator != 1:
         raise ValueError("value is too precise")
     if abs(cpus) >= _INT64:
-        raise ValueError(f"failed to parse {text}: more CPUs than any machine has")
+        raise ValueError(f"failed to parse {text}: value is too large")
     return int(cpus)
 
 
 def parse_ip_address(text: str) -> str:
-    """An IPv4 or IPv6 address."""
+    """Parse and normalize an IPv4 or IPv6 address."""
     from ipaddress import ip_address as parse_ip
 
     try:
@@ -71,7 +71,7 @@ def _parse_port_range(text: str, label: str) -> range:
 
 
 def parse_short_port(text: str) -> list[dict[str, Any]]:
-    """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges, as one API PortConfig per port."""
+    """Parse `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges, into one API PortConfig per port."""
     body, _, protocol = text.partition("/")
     protocol = protocol or "tcp"
     host, _, target = body.rpartition(":")
@@ -81,7 +81,7 @@ def parse_short_port(text: str) -> list[dict[str, Any]]:
     split = _HOST_PORT.fullmatch(host)
     if split is None:
         raise ValueError(
-            f"invalid port {text}: an IPv6 address is put in brackets, as in [2001:db8::1]:8080:80"
+            f"invalid port {text}: enclose an IPv6 address in brackets, as in [2001:db8::1]:8080:80"
         )
     host = split[2]
     host_ip = {"HostIP": parse_host_address(split[1])} if split[1] else {}
@@ -90,8 +90,9 @@ def parse_short_port(text: str) -> list[dict[str, Any]]:
         raise ValueError(f"invalid proto: {protocol}")
     if max(len(published), len(targets)) > MAX_PORTS:
         raise ValueError(
-            f"{max(len(published), len(targets))} ports are more than one service can publish ({MAX_PORTS}): "
-            "each is a rule on every node; publish fewer, or give the service the host network"
+            f"cannot publish {max(len(published), len(targets))} ports: the limit is {MAX_PORTS} per "
+            "service, because each port adds a rule on every node; publish fewer, or use the host "
+            "network"
         )
     if published and len(published) != len(targets) and len(targets) > 1:
         raise ValueError(f"invalid ranges specified for container and host Ports: {target} and {host}")
@@ -100,14 +101,15 @@ def parse_short_port(text: str) -> list[dict[str, Any]]:
     else:
         pairs = list(zip(targets, published or [0] * len(targets), strict=True))
     return [
-        {"Protocol": protocol.lower(), "TargetPort": target_port, **({"PublishedPort": published_port} if published_port else {}),
+        {"Protocol": protocol.lower(), "TargetPort": target_port,
+         **({"PublishedPort": published_port} if published_port else {}),
          "PublishMode": "ingress", **host_ip}
         for target_port, published_port in pairs
     ]  # fmt: skip
 
 
 def parse_host_address(text: str) -> str:
-    """Where a port is published: an address, an IPv6 one in brackets or not, or a network interface."""
+    """Parse a port's bind address: an IP address (brackets optional for IPv6) or an interface name."""
     from swarmpy.model.addressing import is_interface
 
     bracketed = text.startswith("[") and text.endswith("]") and ":" in text
@@ -115,13 +117,13 @@ def parse_host_address(text: str) -> str:
 
 
 def normalize_capability(name: str) -> str:
-    """A capability's full name: net_admin is CAP_NET_ADMIN."""
+    """Return a capability's full name, such as CAP_NET_ADMIN for net_admin."""
     name = name.strip().upper()
     return name if name in ("ALL", "RESET") or name.startswith("CAP_") else f"CAP_{name}"
 
 
 def merge_capabilities(add: list[str], drop: list[str]) -> tuple[list[str], list[str]]:
-    """What to add and to drop, sorted; ALL stands for every other, and adding wins over dropping."""
+    """Return the sorted capabilities to add and to drop. ALL subsumes the others, and add overrides drop."""
     adds = {normalize_capability(name) for name in add}
     drops = {normalize_capability(name) for name in drop}
     if "ALL" in adds:

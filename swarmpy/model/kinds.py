@@ -33,8 +33,9 @@ class Kind(Generic[T]):
     name_of: Callable[[T], str]
     """The name by which users refer to an object."""
     indexes: Mapping[str, Callable[[T], tuple[str, ...]]] = field(default_factory=dict)
-    """By index name, the keys under which an object is filed. These run while the Raft log is applied, so
-    they must not parse specs or raise."""
+    """By index name, a function that returns an object's keys. These run while the Raft log is applied, so
+    they must not parse specs or raise.
+    """
     references: Callable[[T], Iterable[Reference]] = lambda _: ()
     """The objects that cannot be removed while this one exists."""
     redacted: tuple[str, ...] = ()
@@ -60,7 +61,7 @@ class Kind(Generic[T]):
 
 
 def template_references(template: TaskTemplate) -> Iterator[Reference]:
-    """The networks, secrets and configs that tasks of this template use."""
+    """Yield the networks, secrets and configs that tasks of this template use."""
     yield from (
         ("network", network.target)
         for network in template.networks

@@ -1,7 +1,7 @@
-"""The task's life: its states, who may set them, and which may follow which.
+"""Task and node states, and the valid task state transitions.
 
-The numbers are SwarmKit's: they only grow, so comparing two states compares how far a task has come.
-The manager owns NEW to ASSIGNED and the desired state; the agent of the task's node owns the rest.
+Task states have SwarmKit's numeric values and only increase, so comparing them compares progress. The manager
+owns the desired state and the observed states NEW to ASSIGNED; the node's agent owns the rest.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from enum import IntEnum
 
 
 class TaskState(IntEnum):
-    """Observed or desired state of a task; larger is later and states never go back."""
+    """Observed or desired state of a task. A task's state never decreases."""
 
     NEW = 0
     PENDING = 64
@@ -29,7 +29,7 @@ class TaskState(IntEnum):
 
     @property
     def api_name(self) -> str:
-        """Docker's word for the state, as in the API's JSON."""
+        """The state's name in the Docker API."""
         return self.name.lower()
 
 
@@ -42,7 +42,7 @@ DESIRED_STATES = (
     TaskState.SHUTDOWN,
     TaskState.REMOVE,
 )
-"""States that a manager may desire, in the order in which they may follow each other."""
+"""Valid desired states, in the order in which they may be set."""
 
 TERMINAL = frozenset(
     {
@@ -53,13 +53,12 @@ TERMINAL = frozenset(
         TaskState.ORPHANED,
     }
 )
-"""Observed states in which the task's container no longer runs and never will again."""
+"""Observed states in which the task's container has stopped permanently."""
 
 HOLDING_RESOURCES = frozenset(
     state for state in TaskState if TaskState.ASSIGNED <= state <= TaskState.RUNNING
 )
-"""Observed states of a task that its node holds: it was given to it and has not ended, so that it keeps its
-reservations and ports."""
+"""Observed states in which a task is assigned and not terminal, and so holds its reservations and ports."""
 
 _AGENT_STATES = (
     TaskState.ACCEPTED,
@@ -78,7 +77,7 @@ def _build_transitions() -> dict[TaskState, frozenset[TaskState]]:
         TaskState.ASSIGNED: frozenset({*_AGENT_STATES, *_FINAL_STATES, TaskState.ORPHANED}),
     }
     for position, state in enumerate(_AGENT_STATES):
-        # A slow link coalesces reports: an agent may be seen to skip states, never to go back.
+        # Reports are coalesced on a slow link, so states may be skipped but never revisited.
         table[state] = frozenset({*_AGENT_STATES[position + 1 :], *_FINAL_STATES, TaskState.ORPHANED})
     for state in TERMINAL:
         table[state] = frozenset()
@@ -87,34 +86,39 @@ def _build_transitions() -> dict[TaskState, frozenset[TaskState]]:
 
 
 TRANSITIONS = _build_transitions()
-"""Observed state -> observed states that may follow it directly in the replicated store."""
+"""For each observed state, the states that may directly follow it in the cluster state."""
 
 
 MESSAGE_ENFORCED = "task rejected by constraint enforcer"
-"""What is said of a task that has to go because its node no longer fits it, also when it has stopped."""
+"""Status message of a task evicted because its node no longer satisfies it. Kept after the task stops."""
 
 SELF_TERMINATED = frozenset({TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED})
-"""How tasks end that nobody ended."""
+"""Terminal states that a task reaches without being shut down."""
 
 
 def is_valid_transition(old: TaskState, new: TaskState) -> bool:
-    """Whether an observed state may be replaced by another (staying is allowed)."""
+    """Return whether the observed state may change from `old` to `new`. No change is always valid."""
     return new == old or new in TRANSITIONS[old]
 
 
 def is_active(desired: TaskState, observed: TaskState) -> bool:
-    """Whether the task counts on its node: it is wanted and has not ended (SwarmKit: desired <= complete)."""
+    """Return whether a task counts toward its node's load: desired <= COMPLETE, as in SwarmKit, and not
+    terminal.
+    """
     return desired <= TaskState.COMPLETE and observed <= TaskState.RUNNING
 
 
 def holds_resources(observed: TaskState) -> bool:
-    """Whether a node holds the task."""
+    """Return whether a task in this state holds resources on its node."""
     return observed in HOLDING_RESOURCES
 
 
 class NodeState(IntEnum):
-    """What the leader knows of a node. DISCONNECTED is *suspect*: its session broke or went silent; it
-    gets nothing new, but its tasks stay until it is DOWN."""
+    """A node's state as seen by the leader.
+
+    DISCONNECTED means *suspect*: the session broke or missed heartbeats. The node gets no new tasks, but
+    keeps its current ones until it is DOWN.
+    """
 
     UNKNOWN = 0
     READY = 1
@@ -123,12 +127,12 @@ class NodeState(IntEnum):
 
     @property
     def api_name(self) -> str:
-        """Docker's word, as in the API's JSON."""
+        """The state's name in the Docker API."""
         return self.name.lower()
 
 
 class Availability(IntEnum):
-    """What an operator asked of a node."""
+    """A node's availability, as set by the operator."""
 
     ACTIVE = 0
     PAUSE = 1
@@ -136,17 +140,17 @@ class Availability(IntEnum):
 
     @property
     def api_name(self) -> str:
-        """Docker's word, as in the API's JSON."""
+        """The availability's name in the Docker API."""
         return self.name.lower()
 
 
 class Role(IntEnum):
-    """What a node is in the cluster."""
+    """A node's role in the cluster."""
 
     WORKER = 0
     MANAGER = 1
 
     @property
     def api_name(self) -> str:
-        """Docker's word, as in the API's JSON."""
+        """The role's name in the Docker API."""
         return self.name.lower()

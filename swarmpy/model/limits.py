@@ -1,14 +1,14 @@
-"""Numbers that both the command line and the managers hold users to. Nothing is imported here."""
+"""Limits enforced by both the CLI and the managers. This module has no imports."""
 
 from __future__ import annotations
 
 MAX_PORTS = 1000
-"""Published ports of one service. Each is stored with every one of its tasks, and is a chain of rules on
-every node: more of them cost all nodes more than a range is worth."""
+"""Maximum published ports per service. Each is stored with every task and adds a rule chain on every node."""
 
 MAX_FILE_BYTES = {"secret": 500 * 1024 - 1, "config": 1000 * 1024 - 1}
-"""Bytes of a secret and of a config, as in Swarm."""
+"""Maximum size of a secret and of a config, in bytes, as in Swarm."""
 
 MAX_SPEC_BYTES = 256 * 1024
-"""Bytes of a service's spec. Each of its tasks carries it, to the node that runs it and through the log, and
-the service itself has it twice: as it is and as it was."""
+"""Maximum size of a service spec, in bytes. Every task carries a copy through the Raft log and to its node,
+and the service stores both the current and the previous spec.
+"""

@@ -1,11 +1,9 @@
-"""Messages between a node's agent and the leader's dispatcher, inside a `session` channel.
+"""Messages between an agent and the leader's dispatcher on the `session` channel.
 
-Each message is a tagged struct; `to_body`/`from_body` turn it into what a Channel carries and back, with
-types checked. Assignments go down, statuses and beats go up.
-What does not belong here: how they are sent (manager/dispatcher/dispatcher, agent/session).
+Each message is a tagged struct. The leader sends assignments; the agent sends statuses and heartbeats.
 
-The other side may run another version. It leaves out messages and fields that it does not know, so a new one
-must do no harm where it is not heard; and a new message down is not numbered.
+The peer may run another version and ignores unknown messages and fields. A new message or field must
+therefore be safe to ignore, and a new message from the leader must not use a sequence number.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A task as its agent needs to know it."""
+    """A task as sent to its agent."""
 
     id: str
     service_id: str
@@ -44,11 +42,13 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     auth: str = ""
     service_labels: dict[str, str] = {}
     state: TaskState = TaskState.ASSIGNED
-    """The stored observed state, so that an agent that lost its memory does not start a finished task."""
+    """The stored observed state, so that an agent that lost its local state does not restart a finished
+    task.
+    """
     networks: tuple[Attachment, ...] = ()
-    """Its places in networks; their tables are sent before it."""
+    """Network attachments. Their network tables are sent before the task."""
     generic: tuple[Resource, ...] = ()
-    """What it has of the node's generic resources."""
+    """Generic resources assigned to the task."""
     job: bool = False
     node_networks: tuple[NodeNetwork, ...] = ()
 
@@ -59,13 +59,13 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class ManagerPeer(msgspec.Struct, frozen=True):
-    """A manager that an agent may talk to."""
+    """A manager that an agent can connect to."""
 
     node_id: str
     address: str
 
 
-# ---- up: agent to leader
+# ---- agent to leader
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
@@ -74,64 +74,69 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
     node_id: str
     description: NodeDescription
     address: str = ""
-    """The node's own advertised address, "" to use the one seen on the connection."""
+    """The node's advertised address; "" to use the connection's source address."""
 
 
 class Heartbeat(msgspec.Struct, frozen=True, kw_only=True, tag="beat"):
-    """I live. `seq` is the last assignment sequence number applied; `lost`: underlay addresses of nodes that
-    this one does not hear any more, for people to know."""
+    """A liveness message.
+
+    `seq` is the last assignment sequence number applied. `unreachable` lists the underlay addresses of peers
+    that no longer answer probes, for information only.
+    """
 
     seq: int
     unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
     interval: float = msgspec.field(default=0.0, name="pace")
-    """Seconds until the next beat; 0 from an older agent, which keeps to what its Welcome said."""
+    """Seconds until the next heartbeat; 0 from an older agent, which uses the interval from `Welcome`."""
 
 
 class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
-    """The node's kernel is as all tables up to this sequence number say."""
+    """Confirms that the node's kernel reflects all network tables up to `seq`."""
 
     seq: int
 
 
 class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):
-    """Latest status of each task that changed; acknowledged by number once committed."""
+    """The latest status of each changed task. Acknowledged by `number` once committed."""
 
     number: int
     items: tuple[tuple[str, TaskStatus], ...]
 
 
 class DescriptionUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="describe"):
-    """The node's description changed."""
+    """An updated node description."""
 
     description: NodeDescription
 
 
-# ---- down: leader to agent
+# ---- leader to agent
 
 
 class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
-    """The session is accepted. `beat_seconds`: how often to beat."""
+    """Accepts a session. `heartbeat_seconds` is the interval between heartbeats."""
 
     heartbeat_seconds: float = msgspec.field(name="beat_seconds")
     node_role: str
     managers: tuple[ManagerPeer, ...]
     root_cert: str = ""
     role_version: int = msgspec.field(default=0, name="role_given")
-    """As in Cluster."""
+    """See `ClusterUpdate.role_version`."""
     probe_key: bytes = b""
-    """With which nodes seal their questions to each other (pki/probe_key)."""
+    """Key that authenticates probes between nodes (pki/probe_key)."""
 
 
 class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):
-    """Changes of what the node should run. `full`: forget everything else. Sequence numbers are
-    consecutive within a session; a gap means: reconnect."""
+    """Changes to the node's assigned tasks. With `full`, they replace all earlier assignments.
+
+    Sequence numbers are consecutive within a session; the agent reconnects if it sees a gap.
+    """
 
     seq: int
     full: bool
     tasks: tuple[AssignedTask, ...]
     removed: tuple[str, ...] = ()
     more: bool = False
-    """The next Assignments go on with it, and nothing is to be done before the last of them is there."""
+    """Continued in the next `Assignments`. The agent must not act until the last part arrives."""
 
 
 class Payload(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,7 +158,10 @@ class Payloads(msgspec.Struct, frozen=True, kw_only=True, tag="payloads"):
 
 
 class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
-    """Changes of the tables of the node's networks; `full`: forget all others. Numbered with Assignments."""
+    """Changes to the node's network tables. With `full`, they replace all earlier tables.
+
+    Shares its sequence numbers with `Assignments`.
+    """
 
     seq: int
     full: bool
@@ -162,24 +170,24 @@ class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
 
 
 class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
-    """The Statuses message with this number is committed."""
+    """Confirms that the `StatusBatch` with this number is committed."""
 
     number: int
 
 
 class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
-    """The managers, this node's role (as it should be), the heartbeat period or the CA changed."""
+    """Announces a change to the managers, the node's desired role, the heartbeat period or the CA."""
 
     node_role: str
     managers: tuple[ManagerPeer, ...]
     role_version: int = msgspec.field(default=0, name="role_given")
-    """By which word it has its role: objects.Node says more."""
+    """Identifies the role change that set `node_role`; see `objects.Node.role_version`."""
     heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
-    """How often to beat from now on; 0 from an older leader."""
+    """The new heartbeat interval in seconds; 0 from an older leader."""
 
 
 class LogsSubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):
-    """Send the output of these tasks to the manager at `address`, on a `logs.publish` channel."""
+    """Requests these tasks' logs, to be sent to the manager at `address` on a `logs.publish` channel."""
 
     subscription: str
     address: str
@@ -193,14 +201,13 @@ class LogsSubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"
 
 
 class LogsUnsubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-done"):
-    """Nobody reads that subscription any more."""
+    """Cancels a log subscription."""
 
     subscription: str
 
 
 class DiagnoseRequest(msgspec.Struct, frozen=True, kw_only=True, tag="examine"):
-    """Look at your networks now (all of them where none is named), and report to the manager at `address`
-    with `net.report`."""
+    """Requests diagnostics of `networks` (all if empty), to be sent to `address` with `net.report`."""
 
     request_id: str = msgspec.field(name="examination")
     address: str
@@ -208,7 +215,7 @@ class DiagnoseRequest(msgspec.Struct, frozen=True, kw_only=True, tag="examine"):
 
 
 class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
-    """The leader ends the session: `removed` means that the node is no longer a member."""
+    """Ends the session. `removed` means that the node is no longer a cluster member."""
 
     reason: str
     removed: bool = False
@@ -230,20 +237,22 @@ LeaderMessage = (
 
 
 def to_body(message: msgspec.Struct) -> dict[str, Any]:
-    """The message as a mapping that a channel carries."""
+    """Convert a message to a channel body."""
     body: dict[str, Any] = msgspec.to_builtins(message)
     return body
 
 
 def decode_hello(body: Mapping[str, Any]) -> Hello:
-    """Decode a Hello. Raises ValueError with the path of what is wrong."""
+    """Decode a `Hello`. Raises ValueError with the path of the invalid field."""
     hello: Hello = codec.decode_lenient(Hello, body)
     return hello
 
 
 def decode_agent_message(body: Mapping[str, Any]) -> AgentMessage | None:
-    """Decode a message from an agent; None for a kind that only a later version knows. Raises ValueError with
-    the path of what is wrong."""
+    """Decode a message from an agent, or return None if its type is unknown to this version.
+
+    Raises ValueError with the path of the invalid field.
+    """
     message: AgentMessage | None = (
         None if _is_unknown_type(body, _AGENT_TAGS) else codec.decode_lenient(AgentMessage, body)
     )
@@ -251,7 +260,7 @@ def decode_agent_message(body: Mapping[str, Any]) -> AgentMessage | None:
 
 
 def decode_leader_message(body: Mapping[str, Any]) -> LeaderMessage | None:
-    """Decode a message from the leader; otherwise as `up_from`."""
+    """Decode a message from the leader, like `decode_agent_message`."""
     message: LeaderMessage | None = (
         None if _is_unknown_type(body, _LEADER_TAGS) else codec.decode_lenient(LeaderMessage, body)
     )

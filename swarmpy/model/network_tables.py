@@ -1,10 +1,8 @@
-"""Network tables: what a node must know of a network to carry it.
+"""Network tables: the per-network state that the leader distributes to nodes.
 
-The leader derives a table for each network from the world and sends it to the nodes that are on the network;
-from it the agent programs links, forwarding, balancers and names. What does not belong here: how a table is
-derived (plan/network/tables), how it is carried out (agent, adapters).
-
-Addresses are texts without a prefix length unless they are called CIDR.
+The leader derives each table from the cluster state and sends it to the nodes on that network. Agents use it
+to program links, forwarding, load balancing and DNS. Addresses are strings without a prefix length unless
+described as CIDR.
 """
 
 from __future__ import annotations
@@ -18,27 +16,28 @@ from swarmpy.model.objects import NetworkKey
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A task's (or attached container's) place in a network, on whatever node."""
+    """The attachment of a task or standalone container to a network, on any node."""
 
     id: str
-    """The task's id."""
+    """The task ID."""
     name: str
     """The container's name."""
     hostname: str = ""
     service_id: str = ""
     slot: str = ""
-    """Slot number, or node id of a global service's task."""
+    """Slot number, or the node ID for a global service."""
     node_id: str
     vtep: str
-    """Where frames for it are sent."""
+    """Underlay address of the VXLAN endpoint that receives its frames."""
     mac: str
     addresses: tuple[str, ...]
     aliases: tuple[str, ...] = ()
     serving: bool = False
-    """Whether it is to get traffic: it runs, is healthy and wanted, and its node is heard."""
+    """Whether it should receive traffic: running, healthy, desired to run, and on a responsive node."""
     targets: tuple[tuple[str, int, int], ...] = ()
-    """(protocol, published port, target) where its own target is another than the service's now, as before an
-    update of that; 0 for a port of which it gets no traffic. Only in the ingress network's table."""
+    """(protocol, published port, target port) where the task's target differs from the service's current one,
+    as during an update. Target 0 means no traffic from that port. Ingress network only.
+    """
 
 
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -48,13 +47,15 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     name: str
     aliases: tuple[str, ...] = ()
     vips: tuple[str, ...] = ()
-    """Virtual addresses; () with dnsrr."""
+    """Virtual IPs; empty in dnsrr mode."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A port of the routing mesh (only in the ingress network's table). `source`: preserve (the backend
-    sees the client's address), snat (it sees the entry node's), local (only tasks of the entry node serve).
-    `host` is the only address, or the network interface, that it is published on, "" for all."""
+    """A routing mesh port (ingress network only).
+
+    `source` is "preserve" (the backend sees the client's address), "snat" (it sees the entry node's) or
+    "local" (only tasks on the entry node serve). `host` is the bind address or interface, or "" for all.
+    """
 
     service_id: str
     protocol: str
@@ -65,8 +66,10 @@ class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class IngressNode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A node of the routing mesh (only in the ingress network's table). `number` is unique among them, from
-    1: the mark of connections that came in through it."""
+    """A node in the routing mesh (ingress network only).
+
+    `number` is unique, starts at 1, and marks the connections that entered through this node.
+    """
 
     id: str
     number: int
@@ -76,23 +79,25 @@ class IngressNode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
 
 
 def encrypted_port(port: int) -> int:
-    """The UDP port of encrypted networks where `port` is that of the others. It is never seen between nodes,
-    where everything to it is ESP; that it is another one lets the kernel tell by the port alone what has to
-    be encrypted, and what may not come in the clear."""
+    """Return the VXLAN port of encrypted networks, given that of unencrypted ones.
+
+    It never appears on the wire, where this traffic is ESP. A separate port lets the kernel decide by port
+    alone what to encrypt and which cleartext to drop.
+    """
     return port + 1
 
 
 class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Everything of one network, rows sorted by id. `mtu` is that of its links, in bytes."""
+    """The complete state of one network, with rows sorted by ID. `mtu` is the link MTU in bytes."""
 
     id: str
     name: str
     vni: int
     mtu: int
     subnets: tuple[str, ...]
-    """CIDRs."""
+    """Subnets in CIDR notation."""
     gateways: tuple[str, ...]
-    """CIDRs of the address that every node itself has in each subnet: DNS is served there."""
+    """The address (CIDR) that every node has in each subnet. DNS is served on it."""
     port: int = 4789
     internal: bool = False
     ingress: bool = False
@@ -105,13 +110,13 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     ports: tuple[PublishedPort, ...] = ()
     nodes: tuple[IngressNode, ...] = ()
     keys: tuple[NetworkKey, ...] = ()
-    """The secrets of an encrypted network; () where they are not known (they are not kept on disks)."""
+    """Keys of an encrypted network; empty if unknown, since agents do not persist them."""
     sending: int = 0
-    """Number of the secret that is sent with."""
+    """Number of the key used for sending."""
 
 
 class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
-    """From one table to the next. `head` is the new table without its rows of endpoints and services."""
+    """The difference between two tables. `head` is the new table without endpoints and services."""
 
     head: NetworkTable
     endpoints: tuple[Endpoint, ...] = ()
@@ -121,7 +126,7 @@ class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
-    """What makes `new` of `old` (of nothing where there is none)."""
+    """Return the delta from `old` (None for no table) to `new`."""
     head = msgspec.structs.replace(new, endpoints=(), services=())
     old_endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
     old_services = {service.id: service for service in old.services} if old else {}
@@ -139,7 +144,7 @@ def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
 
 
 def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
-    """The table after the delta."""
+    """Return `old` with `delta` applied."""
     endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
     services = {service.id: service for service in old.services} if old else {}
     endpoints.update({endpoint.id: endpoint for endpoint in delta.endpoints})
@@ -156,13 +161,16 @@ def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
 
 
 def digest(table: NetworkTable) -> str:
-    """A short fingerprint: equal tables, equal digests, on every node, also where a later version could say
-    more of them: what has its default is not written."""
+    """Return a short hash of `table`. Fields at their default are omitted, so it is stable across
+    versions.
+    """
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
 def derive_mac(*parts: str) -> str:
-    """A locally administered unicast MAC address determined by the parts. Never made from an IP address:
-    one that is given away again must not meet old neighbour entries."""
+    """Derive a locally administered unicast MAC address from `parts`.
+
+    Never derive it from an IP address: a reallocated address must not match stale neighbor entries.
+    """
     raw = hashlib.blake2b("\x00".join(parts).encode(), digest_size=5).digest()
     return "02:" + ":".join(f"{byte:02x}" for byte in raw)

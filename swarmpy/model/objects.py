@@ -1,11 +1,10 @@
-"""The objects of the replicated world: what is, as against specs/, which is what users ask for.
+"""The objects in the cluster state.
 
-Every object is frozen; a change replaces it. One field has one writer: specs are the user's, `desired` and
-everything up to ASSIGNED the leader's, `status` from ACCEPTED on the agent's of the task's node.
-What does not belong here: containers of objects (state/), messages between nodes (messages.py).
+Objects are immutable; a change replaces the object. Each field has one writer: the user owns specs, the
+leader owns `desired` and task states up to ASSIGNED, and the node's agent owns `status` from ACCEPTED on.
 
-What managers decide is `Whole`. What nodes say of themselves and of their tasks is not: a manager of an
-earlier version leaves out what it does not know, and each new leader is told all of it again.
+Data decided by managers derives from `StrictStruct`. Data reported by nodes does not: an older manager drops
+unknown fields, and nodes report everything again to each new leader.
 """
 
 from __future__ import annotations
@@ -36,9 +35,11 @@ from swarmpy.model.specs import (
 
 
 class Object(StrictStruct, frozen=True, kw_only=True, gc=False):
-    """What every object has. Frozen trees of plain values have no cycles, so the garbage collector need not
-    walk through a hundred thousand of them. `version` is the log index of its last write (set by apply, as
-    are the two times, ns since the epoch)."""
+    """Base class of all objects.
+
+    `version` is the Raft log index of the last write, and times are in ns since the epoch; all are set on
+    apply. Objects cannot form cycles, so `gc=False` spares the garbage collector from scanning them.
+    """
 
     id: str
     version: int = 0
@@ -47,23 +48,24 @@ class Object(StrictStruct, frozen=True, kw_only=True, gc=False):
 
 
 class RevokedNode(StrictStruct, frozen=True):
-    """A node that was removed: its certificates are refused until they have expired."""
+    """A removed node, whose certificates are rejected until they expire."""
 
     node_id: str
     until: int
 
 
 class NetworkKey(StrictStruct, frozen=True, gc=False):
-    """A secret (hex) from which the nodes of encrypted networks make the keys of their pairs. Never shown."""
+    """An IPsec master key (hex), from which the keys of each node pair are derived. Never displayed."""
 
     number: int
     secret: str
 
 
 class KeyRing(StrictStruct, frozen=True, kw_only=True):
-    """The secrets of encrypted networks, in order: the one that was used before, the one that is sent with,
-    and the one that comes next. `seed` (hex) is what all later ones are made of; `since` (cluster time, ns)
-    is when they were rotated last."""
+    """The IPsec master keys, in order: previous, current (used for sending) and next.
+
+    Later keys are derived from `seed` (hex). `since` is the time of the last rotation (cluster time, ns).
+    """
 
     seed: str = ""
     keys: tuple[NetworkKey, ...] = ()
@@ -71,20 +73,20 @@ class KeyRing(StrictStruct, frozen=True, kw_only=True):
 
     @property
     def primary_key_number(self) -> int:
-        """Number of the secret that is sent with, 0 for none."""
+        """Number of the key used for sending, or 0 if there is none."""
         return self.keys[1].number if len(self.keys) > 1 else 0
 
 
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
-    """The cluster itself; there is one. Its `id` is the O of every certificate."""
+    """The singleton cluster object. Its `id` is the organization (O) of every node certificate."""
 
     spec: str = "{}"
     root_cert: str = ""
     root_key: str = ""
-    """PEM of the CA's key. The journal and snapshots that hold it are sealed at rest."""
+    """The CA's private key (PEM). The Raft journal and snapshots that contain it are encrypted at rest."""
     worker_token: str = ""
     manager_token: str = ""
-    """The two join tokens, whole (pki/tokens.py)."""
+    """The full join tokens (see pki/tokens.py)."""
     unlock_key: str = ""
     address_pools: tuple[str, ...] = ("10.0.0.0/8",)
     subnet_size: int = 24
@@ -92,7 +94,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     network_keys: KeyRing = KeyRing()
     revoked: tuple[RevokedNode, ...] = ()
     longest_certificate_ns: int = 0
-    """The longest life that node certificates had before the spec's present one."""
+    """The longest node certificate lifetime configured before the current one, in ns."""
     feature_level: int = 0
     """The highest feature level that was ever used. A node below it cannot read the Raft log."""
 
@@ -116,7 +118,7 @@ class Resource(msgspec.Struct, frozen=True):
 
 
 class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What a node says of itself. Memory in bytes, CPU in nano-CPUs."""
+    """A node's self-reported description. Memory is in bytes and CPU in nano-CPUs."""
 
     hostname: str = ""
     os: str = ""
@@ -129,23 +131,25 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     plugins: tuple[tuple[str, str], ...] = ()
     """(type, name): Volume, Network, Log, Authorization."""
     mtu: int = 0
-    """MTU of the link that carries its VXLAN traffic, 0 while it is not known."""
+    """MTU of the interface that carries VXLAN traffic; 0 if unknown."""
     problem: str = msgspec.field(default="", name="trouble")
-    """What keeps the node from starting anything: its Engine does not answer, say. "" while all is well."""
+    """Why the node cannot start tasks, such as an unresponsive Engine; "" if it can."""
     features: tuple[str, ...] = ()
-    """What its kernel offers to networks: overlay, nftables, ipvs, encryption, sctp, ipv6; sorted."""
+    """Sorted kernel networking features, among: overlay, nftables, ipvs, encryption, sctp, ipv6."""
     swarmpy_version: str = ""
-    """That of its daemon, "" where it does not say so yet."""
+    """The daemon's version; "" if not reported."""
     feature_level: int = 0
-    """What its daemon supports; read it with plan.features.level_of."""
+    """The daemon's feature level. Read it with `plan.features.level_of`."""
     stalled: str = ""
     """Why its manager has stopped applying the Raft log, "" if it has not."""
 
 
 class Subnet(StrictStruct, frozen=True, kw_only=True):
-    """A subnet of a network, with what is given away of it. `ip_range` "" is all of it; `reserved` are
-    addresses never given away. `cursor`: offset of the address given away last, so that one that was freed
-    is not taken again at once."""
+    """A network's subnet and its allocation settings.
+
+    An empty `ip_range` means the whole subnet. `reserved` addresses are never allocated. `cursor` is the
+    offset of the last allocated address, so that a freed address is not reused immediately.
+    """
 
     subnet: str
     gateway: str
@@ -155,7 +159,7 @@ class Subnet(StrictStruct, frozen=True, kw_only=True):
 
 
 class Network(Object, frozen=True, kw_only=True, tag="network"):
-    """An overlay network. One VXLAN id carries all its subnets."""
+    """An overlay network. All its subnets share one VXLAN ID."""
 
     name: str
     spec: str = "{}"
@@ -169,15 +173,18 @@ class Network(Object, frozen=True, kw_only=True, tag="network"):
 
 
 class Vip(StrictStruct, frozen=True, gc=False):
-    """A service's virtual address in a network, as CIDR (10.0.1.2/24)."""
+    """A service's virtual IP on a network, in CIDR notation (10.0.1.2/24)."""
 
     network_id: str
     address: str
 
 
 class Attachment(StrictStruct, frozen=True, kw_only=True, gc=False):
-    """A task's place in a network. `addresses` are CIDRs, IPv4 first, kept for the task's whole life;
-    `aliases` are the names given to it there besides its service's."""
+    """A task's attachment to a network.
+
+    `addresses` are in CIDR notation, IPv4 first, and fixed for the task's lifetime. `aliases` are DNS names
+    in addition to the service's.
+    """
 
     network_id: str
     addresses: tuple[str, ...] = ()
@@ -186,40 +193,43 @@ class Attachment(StrictStruct, frozen=True, kw_only=True, gc=False):
 
 
 class NodeStatus(StrictStruct, frozen=True, kw_only=True, gc=False):
-    """What the leader knows of a node; `since` is when the state began (cluster time, ns)."""
+    """A node's status as seen by the leader. `since` is when the state began (cluster time, ns)."""
 
     state: NodeState = NodeState.UNKNOWN
     message: str = ""
     address: str = ""
     since: int = 0
     grace_until: int = msgspec.field(default=0, name="excused")
-    """Until when (cluster time, ns) its silence does not make it down: its daemon said that it restarts."""
+    """End of the grace period for an announced daemon restart (cluster time, ns). Missed heartbeats do not
+    mark the node down before then.
+    """
     extended_timeout: int = msgspec.field(default=0, name="patience")
-    """How long (ns) it may be silent if that is longer than for others: its machine answered meanwhile."""
+    """Longer heartbeat timeout (ns) that applies because the node's host still answers probes."""
 
 
 class Node(Object, frozen=True, kw_only=True, tag="node"):
-    """A machine of the cluster. The spec's role is what was asked, `role` what it is."""
+    """A cluster node. The spec holds the desired role and `role` the actual one."""
 
     spec: str = "{}"
     role: Role = Role.WORKER
     description: NodeDescription = NodeDescription()
     status: NodeStatus = NodeStatus()
     manager_address: str = ""
-    """HOST:PORT of its wire server while it has a seat in the raft group; "" otherwise."""
+    """HOST:PORT of its RPC server while it is a Raft member; otherwise ""."""
     role_requested_at: int = msgspec.field(default=0, name="role_asked")
-    """When somebody gave the spec its role, in nanoseconds since the epoch: what tells one such word from
-    another, also where a cluster has two histories..."""
+    """When the spec's role was set, in ns since the epoch. Identifies a role change, even across log
+    epochs.
+    """
     role_version: int = msgspec.field(default=0, name="role_given")
-    """...and the word by which it has the role that it has."""
+    """The `role_requested_at` of the change that produced the current `role`."""
     listen_port: int = 0
-    """TCP port at which its wire server listens while it is a manager; 0 while that is not known."""
+    """TCP port of its RPC server when it is a manager; 0 if unknown."""
     certificate: str = ""
-    """PEM of the last certificate issued to it."""
+    """The last certificate issued to the node (PEM)."""
     data_address: str = ""
-    """Address of its VXLAN endpoint, "" for `status.address`."""
+    """VXLAN endpoint address; "" means `status.address`."""
     ingress: tuple[str, ...] = ()
-    """Its own addresses (CIDR) in the ingress network: where replies to its routing mesh go."""
+    """The node's addresses (CIDR) on the ingress network, which receive routing mesh replies."""
 
     @property
     def view(self) -> NodeSpec:
@@ -228,18 +238,20 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
 
     @property
     def hostname(self) -> str:
-        """Its host name, or its id while that is not known."""
+        """The hostname, or the node ID if the hostname is unknown."""
         return self.description.hostname or self.id
 
     @property
     def vtep(self) -> str:
-        """The address that other nodes send its VXLAN frames to."""
+        """The address to which other nodes send VXLAN traffic for this node."""
         return self.data_address or self.status.address
 
 
 class UpdateStatus(StrictStruct, frozen=True, kw_only=True):
-    """Where a service's update stands: updating, paused, completed, rollback_started, rollback_paused,
-    rollback_completed."""
+    """The progress of a service update.
+
+    `state` is updating, paused, completed, rollback_started, rollback_paused or rollback_completed.
+    """
 
     state: str
     started_at: int
@@ -248,13 +260,15 @@ class UpdateStatus(StrictStruct, frozen=True, kw_only=True):
 
 
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
-    """A port as a service has it. The spec's is read without the fields that this version does not know; what
-    was decided of it is not."""
+    """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
 
 class Service(Object, frozen=True, kw_only=True, tag="service"):
-    """A service. `spec_version` is the version at which its tasks' template last changed: tasks that
-    carry an older one are dirty. `auth` is X-Registry-Auth content; it is never returned."""
+    """A service.
+
+    `spec_version` is the version at which the task template last changed; tasks with an older one are dirty.
+    `auth` is the X-Registry-Auth value and is never returned.
+    """
 
     name: str
     spec: str
@@ -265,9 +279,9 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     previous_auth: str = ""
     update: UpdateStatus | None = None
     vips: tuple[Vip, ...] = ()
-    """Its virtual addresses, in the order of its networks."""
+    """Virtual IPs, in the order of the service's networks."""
     ports: tuple[AllocatedPort, ...] = ()
-    """Its published ports as they are: what the spec left open is chosen."""
+    """Published ports, with values that the spec left unset allocated."""
     last_execution: int = 0
     """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
 
@@ -278,7 +292,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
 
 class PortStatus(msgspec.Struct, frozen=True):
-    """A port that the Engine published for a container on its node."""
+    """A host port that the Engine published for a container."""
 
     protocol: str
     target: int
@@ -286,7 +300,7 @@ class PortStatus(msgspec.Struct, frozen=True):
 
 
 class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A task as last observed. `at` is when the state was reached; `err` is for the user."""
+    """A task's last observed status. `at` is when the state was reached; `err` is shown to the user."""
 
     state: TaskState = TaskState.NEW
     at: int = 0
@@ -299,43 +313,47 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):
-    """One run of one slot of a service. id, service_id, slot never change; node_id never changes once set.
-    `slot` is 0 for tasks of global services, whose place is the node."""
+    """One run of one slot of a service.
+
+    `id`, `service_id` and `slot` never change, nor does `node_id` once set. `slot` is 0 for global services,
+    whose tasks are identified by node.
+    """
 
     service_id: str
     service_name: str
     slot: int = 0
     node_id: str = ""
     template: str = "{}"
-    """JSON text of the TaskTemplate that it runs."""
+    """The TaskTemplate that the task runs, as JSON."""
     endpoint: str = "{}"
-    """JSON text of the EndpointSpec that it was made for."""
+    """The EndpointSpec that the task was created with, as JSON."""
     spec_version: int = 0
-    """The service's spec_version that it was made for."""
+    """The service's `spec_version` when the task was created."""
     auth: str = ""
     desired: TaskState = TaskState.RUNNING
     status: TaskStatus = TaskStatus()
     state_since: int = 0
-    """When status.state last changed, cluster time in ns (status.at is the node's own clock)."""
+    """When `status.state` last changed (cluster time, ns). `status.at` uses the node's clock."""
     ran_for: int = 0
-    """For how long, in ns, it had been running when it ended; 0 before, and where it never ran."""
+    """How long the task ran, in ns; 0 until it terminates, or if it never ran."""
     not_before: int = 0
-    """A restarted task waits in desired READY until this instant (cluster time, ns); 0: it does not wait."""
+    """End of the restart delay (cluster time, ns), until which the desired state is READY; 0 for no delay."""
     replaces: str = ""
-    """Id of the task that this one replaces in its slot; it waits for that one to stop ("" if none)."""
+    """ID of the task that this one replaces and waits for to stop; "" if none."""
     labels: dict[str, str] = {}
     networks: tuple[Attachment, ...] = ()
-    """Its places in networks, in the order of the template, the ingress network last."""
+    """Network attachments in template order, with the ingress network last."""
     generic: tuple[Resource, ...] = ()
-    """What it got of its node's generic resources when it was placed."""
+    """Generic resources assigned by the scheduler."""
     job: str = ""
     """The mode of its service if that is a job. A job's task is stored with the desired state RUNNING, which
     the API shows as "complete"."""
 
     @property
     def slot_key(self) -> int | str:
-        """What identifies it and its replacements: a number from 1, or the node's ID in the global modes. The
-        slots of a replicated job begin at 0, as in Swarm."""
+        """The key shared by a task and its replacements: a number from 1, or the node ID in the global modes.
+        The slots of a replicated job begin at 0, as in Swarm.
+        """
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
 
     @property
@@ -350,22 +368,23 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
 
     @property
     def name(self) -> str:
-        """SERVICE.SLOT.ID, or SERVICE.NODEID.ID without a slot: the container's name."""
+        """The container name: SERVICE.SLOT.ID, or SERVICE.NODEID.ID if there is no slot."""
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
 
 
 class StandaloneContainer(Object, frozen=True, kw_only=True, tag="guest"):
-    """A container that is no task but has places in attachable networks: a user of a node made it. It is what
-    Swarm calls a task of the runtime "attachment"; it keeps its places until it is disconnected or removed.
-    node_id never changes."""
+    """A user-created container on attachable networks: in Swarm, a task with the "attachment" runtime.
+
+    It keeps its attachments until it is disconnected or removed. `node_id` never changes.
+    """
 
     node_id: str
     name: str = ""
-    """The container's name, "" until that is known; likewise `container_id`."""
+    """The container's name. Like `container_id`, it is "" until known."""
     container_id: str = ""
     hostname: str = ""
     networks: tuple[Attachment, ...] = ()
-    """Its places, by network id; never empty."""
+    """Network attachments, sorted by network ID; never empty."""
 
 
 class StoredFile(Object, frozen=True, kw_only=True):
@@ -402,5 +421,5 @@ _KIND_OF: dict[type[Object], str] = {kind: name for name, kind in KINDS.items()}
 
 
 def kind_of(item: AnyObject) -> str:
-    """The table that the object lives in."""
+    """Return the name of the object's kind."""
     return _KIND_OF[type(item)]

@@ -1,1 +1,1 @@
-"""A node's life: outside any cluster, joining, member as worker or manager, leaving."""
+"""The node lifecycle: creating or joining a cluster, running as a worker or manager, and leaving."""

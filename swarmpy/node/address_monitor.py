@@ -1,8 +1,4 @@
-"""Where a node is: the address on which it listens and that it tells others, and how it notices another one.
-
-What belongs here: which of the machine's addresses counts at the moment. What does not: what users may write
-(addresses.py), having the cluster know of it (raft_member.py).
-"""
+"""Tracks a node's listen and advertise addresses, and detects when the host's address changes."""
 
 from __future__ import annotations
 
@@ -15,30 +11,32 @@ from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.record import RecordStore
 
 CHECK_INTERVAL = 5.0
-"""Seconds between looks whether this machine has its address still."""
+"""Seconds between checks that the host still has its address."""
 MOVE_THRESHOLD = 3
-"""So many looks in a row must find it elsewhere: an interface that soon is back was never away."""
+"""Consecutive mismatches that count as an address change, so that a brief interface flap is ignored."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeAddress:
-    """HOST:PORT to listen on, and HOST:PORT that others dial."""
+    """A node's listen and advertise addresses, each as HOST:PORT."""
 
     listen: str
     advertise: str
 
     @property
     def host(self) -> str:
-        """The address without its port."""
+        """The advertise address without its port."""
         return _host(self.advertise)
 
 
 class AddressMonitor:
-    """See the file's charter. `others()`: the addresses of the other managers. `here`: where this node was
-    when it began anew because it had another address.
+    """Detects changes of this node's address.
 
-    Home is the address with which the node joined. It goes back there as soon as it can: a machine that has a
-    second interface would else stay where a cable that was out for a minute had sent it.
+    `peer_addresses` returns the other managers' addresses. `current` is the address to start from when
+    restarting after an address change.
+
+    The node returns to the address that it joined with as soon as that is available. Otherwise a brief outage
+    would leave a multihomed host on its second interface permanently.
     """
 
     def __init__(
@@ -50,7 +48,7 @@ class AddressMonitor:
     ) -> None:
         self._deps, self._records, self._peer_addresses = deps, records, peer_addresses
         self.current = current or self._original
-        """What a manager goes by: the others are to know it there."""
+        """The address that a manager currently uses and advertises."""
         self.current = self.detect()
 
     @property
@@ -62,23 +60,24 @@ class AddressMonitor:
 
     @property
     def host(self) -> str:
-        """What this node says of its address; "" where others see it best."""
+        """The IP address to report to the leader; "" to have it use the connection's source address."""
         detected = self.detect()
         return detected.host if self._is_local(detected) else ""
 
     @property
     def local_address(self) -> str:
-        """HOST:PORT of this node's manager for itself. The address that others dial may be translated by a
-        router that sends nothing back, or be gone."""
+        """HOST:PORT at which this node dials its own manager. The advertise address may be gone, or behind a
+        NAT without hairpinning.
+        """
         host, port = addresses.split(self.current.listen, addresses.DEFAULT_PORT)
-        loopback = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  nobody listens here
+        loopback = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  not a bind address
         return addresses.join(loopback.get(host, host), port)
 
     def detect(self) -> NodeAddress:
-        """Where this machine is at the moment. One without any address stays where it was."""
+        """Return the host's address now, or `current` if it has no usable address."""
         if self._is_local(self._original):
             return self._original
-        # Without others it is where it was known, or would be: on the same network, if there still is one.
+        # Without peers, use the route to the original address, which prefers the same network.
         source_addresses = [
             self._deps.source_address_for(_host(peer))
             for peer in self._peer_addresses() or [self._original.advertise]
@@ -87,7 +86,9 @@ class AddressMonitor:
         return NodeAddress(*found) if found else self.current
 
     async def wait_moved(self) -> NodeAddress:
-        """Return once this machine has been elsewhere for a while, or is back at home, with where it is."""
+        """Return the new address after `MOVE_THRESHOLD` mismatches, or as soon as the original one is
+        back.
+        """
         mismatches = 0
         while mismatches < MOVE_THRESHOLD:
             await asyncio.sleep(CHECK_INTERVAL)

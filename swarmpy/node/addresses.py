@@ -1,5 +1,4 @@
-"""Which address a node listens on and tells others: Docker's rules for --listen-addr,
---advertise-addr and --data-path-addr."""
+"""Docker's rules for resolving --listen-addr, --advertise-addr and --data-path-addr."""
 
 from __future__ import annotations
 
@@ -10,17 +9,18 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.node.dependencies import Interface
 
 DEFAULT_PORT = 2377
-"""The cluster's port."""
+"""The default cluster management port."""
 INTERNAL_PREFIXES = ("docker", "br-", "veth", "lo", "gwi")
-"""How interfaces of the Engine, the routing mesh and loopback are called: no other machine reaches this one
-by them. Some uplinks are called so, too, and have to be named."""
+"""Name prefixes of Engine, routing mesh and loopback interfaces, which other hosts cannot reach. An uplink
+with such a name must be specified explicitly.
+"""
 
 InterfaceLister = Callable[[], Sequence[Interface]]
-"""Asked only where no address is given: a machine with many containers takes long to list them."""
+"""Called only if no IP address is given, because listing is slow on a host with many containers."""
 
 
 def split(text: str, default_port: int) -> tuple[str, int]:
-    """HOST and port of HOST[:PORT] or [V6][:PORT]. Raises InvalidArgument."""
+    """Split HOST[:PORT] or [V6][:PORT] into host and port. Raises InvalidArgument."""
     host, port = text, str(default_port)
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
@@ -28,12 +28,12 @@ def split(text: str, default_port: int) -> tuple[str, int]:
     elif text.count(":") == 1:
         host, _, port = text.partition(":")
     if not port.isdigit() or not 0 < int(port) < 65536:
-        raise InvalidArgument(f"{text!r} is not an address: the port must be a number from 1 to 65535")
+        raise InvalidArgument(f"invalid address {text!r}: the port must be a number from 1 to 65535")
     return host, int(port)
 
 
 def join(host: str, port: int) -> str:
-    """HOST:PORT, with brackets around an IPv6 address."""
+    """Format HOST:PORT, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -46,13 +46,13 @@ def _is_ip(text: str) -> bool:
 
 
 def resolve_listen(text: str, interfaces: InterfaceLister) -> tuple[str, int]:
-    """The address to listen on: an IP, or the first address of an interface. Raises InvalidArgument."""
-    host, port = split(text or "0.0.0.0", DEFAULT_PORT)  # noqa: S104  Docker's default; only mutual TLS is spoken
+    """Resolve the listen address from an IP or an interface (its first address). Raises InvalidArgument."""
+    host, port = split(text or "0.0.0.0", DEFAULT_PORT)  # noqa: S104  Docker's default; the port serves only TLS
     return (host if _is_ip(host) else _interface_address(host, interfaces), port)
 
 
 def resolve_advertise(text: str, listening: tuple[str, int], interfaces: InterfaceLister) -> tuple[str, int]:
-    """The address that others dial. Raises InvalidArgument where it is not given and cannot be guessed."""
+    """Resolve the advertise address. Raises InvalidArgument if it is not given and cannot be detected."""
     if text:
         host, port = split(text, listening[1])
         host = host if _is_ip(host) else _interface_address(host, interfaces)
@@ -65,7 +65,7 @@ def resolve_advertise(text: str, listening: tuple[str, int], interfaces: Interfa
     candidates = [item for item in external if ipaddress.ip_address(item.address).version == 4] or external
     if not candidates:
         raise InvalidArgument(
-            "could not find an IP address of this machine to advertise: specify one with --advertise-addr"
+            "could not find an IP address to advertise on this host: specify one with --advertise-addr"
         )
     if len(candidates) > 1:
         first, second = candidates[0], candidates[1]
@@ -78,8 +78,10 @@ def resolve_advertise(text: str, listening: tuple[str, int], interfaces: Interfa
 
 
 def resolve_after_move(listening: str, source_addresses: Sequence[str]) -> tuple[str, str] | None:
-    """Where a machine listens that has another address than before, and what it tells others (HOST:PORT).
-    `seen`: its addresses as managers see them. None where nobody could reach it."""
+    """Return the (listen, advertise) HOST:PORT pair after an address change, or None if none is usable.
+
+    `source_addresses` are this host's addresses as seen by the managers.
+    """
     host, port = split(listening, DEFAULT_PORT)
     found = next(
         (address for address in source_addresses if address and (":" in address) == (":" in host)), None
@@ -91,8 +93,10 @@ def resolve_after_move(listening: str, source_addresses: Sequence[str]) -> tuple
 
 
 def resolve_data_path(text: str, interfaces: InterfaceLister) -> str:
-    """The address of the VXLAN endpoint: an IP or the first address of an interface; "" where none is given.
-    Raises InvalidArgument."""
+    """Resolve the VXLAN endpoint address from an IP or an interface (its first address).
+
+    Returns "" if `text` is empty. Raises InvalidArgument.
+    """
     if not text:
         return ""
     if not _is_ip(text) and ":" in text:
@@ -111,6 +115,4 @@ def _interface_address(name: str, interfaces: InterfaceLister) -> str:
     for interface in interfaces():
         if interface.name == name:
             return interface.address
-    raise InvalidArgument(
-        f"{name!r} is neither an IP address nor an interface of this machine with an address"
-    )
+    raise InvalidArgument(f"{name!r} is neither an IP address nor a local network interface with an address")

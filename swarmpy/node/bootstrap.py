@@ -1,4 +1,4 @@
-"""The beginning of a cluster: its CA, tokens and first identity, and the command that records them."""
+"""Cluster bootstrap: the CA, join tokens, first node identity and initial command."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ AVAILABILITIES = ("active", "pause", "drain")
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
-    """All that a new cluster begins with."""
+    """A new cluster's object, and the ID and identity of its first node."""
 
     node_id: str
     cluster: Cluster
@@ -32,7 +32,9 @@ class NewCluster:
 
 
 def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
-    """Make a cluster. Raises InvalidArgument where the request asks for what cannot be."""
+    """Generate a new cluster's CA, tokens and first identity. Raises InvalidArgument for an invalid
+    request.
+    """
     _validate(request)
     size = request.subnet_size or 24
     now = clock.now()
@@ -65,7 +67,7 @@ def init_command(
     data_address: str,
     hostname: str,
 ) -> InitCluster:
-    """The first command of the cluster. The rest of the node's description follows with its first session."""
+    """Build the cluster's first command. The node sends its full description in its first session."""
     return InitCluster(
         cluster=created.cluster,
         node_id=created.node_id,
@@ -84,12 +86,12 @@ def _validate(request: InitRequest) -> None:
     if request.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {request.availability!r} is not active, pause or drain")
     if request.auto_lock:
-        raise InvalidArgument("autolock is not supported by this version: leave --autolock out")
+        raise InvalidArgument("autolock is not supported by this version of swarmpy: omit --autolock")
     if request.data_path_port and not 1024 <= request.data_path_port <= 49151:
         raise InvalidArgument("data path port must be between 1024 and 49151")
     if PROBE_PORT in {request.data_path_port, encrypted_port(request.data_path_port)}:
         raise InvalidArgument(
-            f"data path port {request.data_path_port} cannot be: the nodes ask each other at UDP port "
-            f"{PROBE_PORT}, and encrypted networks use the port after the data path port; choose another one"
+            f"data path port {request.data_path_port} conflicts with node probes on UDP port "
+            f"{PROBE_PORT} (encrypted networks also use the data path port + 1): choose another port"
         )
     validate_pools(request.address_pools, request.subnet_size or 24)

@@ -1,8 +1,4 @@
-"""What a node needs from outside, gathered: the ports, and makers of those that need an identity.
-
-What belongs here: the Protocol that the daemon (real adapters) and the simulator implement. What does not:
-any implementation.
-"""
+"""The interface through which a node gets its ports, implemented by the daemon and the simulator."""
 
 from __future__ import annotations
 
@@ -30,14 +26,14 @@ from swarmpy.ports import (
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """An address of this machine, and the network interface that has it."""
+    """A network interface and one of its addresses."""
 
     name: str
     address: str
 
 
 class NodeDependencies(Protocol):
-    """See the file's charter."""
+    """A node's ports, and factories for those that need its identity."""
 
     @property
     def clock(self) -> NodeClock:
@@ -45,7 +41,7 @@ class NodeDependencies(Protocol):
 
     @property
     def entropy(self) -> Entropy:
-        """The node's randomness."""
+        """The node's source of randomness."""
 
     @property
     def disk(self) -> Disk:
@@ -57,36 +53,36 @@ class NodeDependencies(Protocol):
 
     @property
     def sockets(self) -> Sockets:
-        """The sockets of what the node's containers run."""
+        """Inspects the listening sockets of the node's containers."""
 
     @property
     def network(self) -> NetworkPorts:
-        """The node's network."""
+        """The node's networking ports."""
 
     def make_mounts(self, node_id: str) -> TaskMounts:
-        """The folders for the secrets, configs and API sockets of that node's tasks."""
+        """Create the manager of the tmpfs directories for tasks' secrets, configs and API sockets."""
 
     def interfaces(self) -> Sequence[Interface]:
-        """The machine's global unicast addresses, those of the Engine's own bridges as well."""
+        """List the host's global unicast addresses, including those of the Engine's bridges."""
 
     def has_address(self, address: str) -> bool:
-        """Whether the IP address is one of the machine's. Cheap: it is asked again and again."""
+        """Return whether the IP address is local. Called frequently, so it must be cheap."""
 
     def source_address_for(self, host: str) -> str:
-        """The machine's IP address that a machine there sees; "" where there is no way to it."""
+        """Return the local source IP address for reaching `host`, or "" if there is no route."""
 
     def free_disk_bytes(self) -> int:
-        """Free bytes on the disk of the state directory."""
+        """Return the free bytes on the state directory's file system."""
 
     async def check_listen(self, listen: str) -> None:
-        """Listen on HOST:PORT for a moment. Raises WireError with a sentence where that cannot be."""
+        """Check that HOST:PORT can be bound. Raises TransportError with a user-facing message."""
 
     def make_transport(self, identity: IdentityHolder, revoked: RevocationList) -> RpcTransport:
-        """A wire speaking with this identity."""
+        """Create an RPC transport that authenticates with `identity`."""
 
     def make_log(
         self,
-        seat: str,
+        member_id: str,
         address: str,
         transport: RpcTransport,
         machine: StateMachine,
@@ -95,18 +91,22 @@ class NodeDependencies(Protocol):
         bootstrap: bool,
         on_empty_log: Callable[[], None],
     ) -> ReplicatedLog:
-        """A replicated log in the folder `raft`. `bootstrap`: begin a new one with this seat as its only
-        member; otherwise recover what is on disk, or wait to be added. `begins` is called whenever nothing
-        is on the disk, and raises ValueError where that must not be."""
+        """Create the Raft log in the `raft` directory, for the member ID `member_id`.
+
+        With `bootstrap`, start a new single-member log; otherwise recover from disk or wait to be added.
+        `on_empty_log` is called whenever the disk has no log, and raises ValueError if there should be one.
+        """
 
     def make_encryptor(self, *, create: bool) -> Encryptor:
-        """The sealing of this node's disk; `create` makes its key first. Raises SealError."""
+        """Return the encryptor for this node's disk. `create` generates its key first. Raises
+        EncryptionError.
+        """
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
-        """The CA bundle that the token pins. Raises PkiError, WireError, RefusedError."""
+        """Fetch the CA bundle pinned by `token`. Raises PkiError, TransportError or RemoteError."""
 
     async def bootstrap_call(self, address: str, bundle: bytes, method: str, body: Body) -> Body:
-        """A call without a certificate. Raises PkiError, WireError, RefusedError."""
+        """Make an RPC without a client certificate. Raises PkiError, TransportError or RemoteError."""
 
     def wipe(self) -> None:
-        """Remove everything this node keeps on disk."""
+        """Delete all of this node's on-disk state."""

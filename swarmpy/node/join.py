@@ -1,8 +1,4 @@
-"""Asking a cluster to let this node in.
-
-What belongs here: the token's cluster, the way to its leader, the certificate, and the record of it all. What
-does not: taking the place up (node.py), how the leader decides (manager/membership/certificates).
-"""
+"""The client side of the join protocol: verify the CA, find the leader and obtain a certificate."""
 
 from __future__ import annotations
 
@@ -18,20 +14,21 @@ from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.ports import Body, JoinRequest, RemoteError, TransportError
 
 FIND_LEADER_TIMEOUT = 60.0
-"""Seconds for which a leader is looked for."""
+"""Seconds to keep searching for a leader."""
 MAX_RETRY_AFTER = 20.0
-"""Seconds that a manager may have this node wait, at most."""
+"""Upper bound on a manager's `retry_after`, in seconds."""
 INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 0.2, 2.0
-"""Seconds between attempts to find the leader who lets this node in; doubling, with jitter."""
+"""Bounds of the jittered exponential backoff while searching for the leader, in seconds."""
 
 
 async def request_admission(
     deps: NodeDependencies, request: JoinRequest, engine_info: Mapping[str, Any], key: bytes, csr: bytes
 ) -> tuple[MembershipRecord, NodeIdentity]:
-    """This node's place in the cluster that the token is of; the same one for the same `csr`.
+    """Request admission to the token's cluster. Retrying with the same `csr` yields the same node.
 
-    Raises PkiError, WireError, RefusedError with the leader's own words, and FailedPrecondition where this
-    machine's disk refuses."""
+    Raises PkiError, TransportError, RemoteError with the leader's message, or FailedPrecondition if the state
+    directory is not writable.
+    """
     interfaces = deps.interfaces
     listening = addresses.resolve_listen(request.listen_address, interfaces)
     requested = request.advertise_address
@@ -41,7 +38,7 @@ async def request_admission(
     body = {
         "token": request.token,
         "csr": csr.decode(),
-        "address": explicit[0] if explicit else "",  # the manager uses what it sees
+        "address": explicit[0] if explicit else "",  # if empty, the manager uses the source address
         "hostname": str(engine_info.get("Name", "")),
         "availability": request.availability,
         "data_address": addresses.resolve_data_path(request.data_path_address, interfaces),
@@ -65,9 +62,8 @@ async def request_admission(
 
 
 async def _first_reachable_manager(deps: NodeDependencies, request: JoinRequest) -> tuple[str, bytes]:
-    """Which of the managers that were named is there, and the CA bundle from it. Raises what became of the
-    last one."""
-    last_error: Exception = TransportError("no manager is named")
+    """Return the first reachable manager's address and CA bundle. Raises the last error if there is none."""
+    last_error: Exception = TransportError("no manager address was given")
     for candidate in request.remote_addresses:
         remote = addresses.join(*addresses.split(candidate, addresses.DEFAULT_PORT))
         try:
@@ -78,7 +74,7 @@ async def _first_reachable_manager(deps: NodeDependencies, request: JoinRequest)
 
 
 async def _call_leader(deps: NodeDependencies, remote: str, bundle: bytes, body: Body) -> Body:
-    """Ask for a certificate, following the way to the leader; waits while there is none."""
+    """Request a certificate, following redirects to the leader and retrying while there is none."""
     address = remote
     deadline = deps.clock.monotonic() + FIND_LEADER_TIMEOUT
     delay = INITIAL_RETRY_DELAY
@@ -97,13 +93,13 @@ async def _call_leader(deps: NodeDependencies, remote: str, bundle: bytes, body:
                 raise
             address, last_error = remote, error
         if deps.clock.monotonic() > deadline:
-            raise TransportError(f"no leader answered: {last_error}")
-        # Not all at once where a whole rack waits for the same leader.
+            raise TransportError(f"no leader responded: {last_error}")
+        # Jitter spreads out the retries of nodes that are waiting for the same leader.
         await asyncio.sleep(retry_after + delay * deps.entropy.uniform(0.5, 1.0))
         delay = min(2 * delay, MAX_RETRY_DELAY)
 
 
 def _retry_after(remote_error: RemoteError) -> float:
-    """How many seconds the manager asked us to wait."""
+    """Return the delay that the manager requested, in seconds."""
     wait = remote_error.data.get("retry_after")
     return min(float(wait), MAX_RETRY_AFTER) if isinstance(wait, int | float) and wait > 0 else 0.0

@@ -1,7 +1,6 @@
-"""How a node speaks to the leader, of which it knows no more than who the managers are.
+"""An RPC client that finds the leader among the known managers.
 
-What belongs here: finding the leader among them. What does not: the agent's session, which looks for it in
-its own way (agent/session).
+The agent's session (agent/session) has its own leader discovery.
 """
 
 from __future__ import annotations
@@ -13,18 +12,20 @@ from contextlib import suppress
 from swarmpy.ports import Body, RemoteError, RpcTransport, TransportError
 
 HEDGE_DELAY = 1.0
-"""Seconds for which a manager is asked alone who may be dead."""
+"""Seconds to wait for one manager before also trying the next."""
 
 
 class LeaderClient:
-    """`known()` gives (node id, address) of managers."""
+    """Calls the leader. `get_managers` returns the (node ID, address) of each known manager."""
 
     def __init__(self, transport: RpcTransport, get_managers: Callable[[], list[tuple[str, str]]]) -> None:
         self._transport, self._get_managers = transport, get_managers
 
     async def notify(self, method: str, body: Body, *, timeout: float) -> None:
-        """Tell the leader something on leaving: all managers are asked at once, so that a dead one holds up
-        nothing. Best effort, within `timeout` seconds."""
+        """Send a best-effort notice to the leader within `timeout` seconds.
+
+        All managers are called concurrently, so that a dead one does not delay shutdown.
+        """
         addresses = dict.fromkeys(address for _, address in self._get_managers() if address)
         calls = [
             asyncio.create_task(self._transport.call(address, method, body, timeout=timeout))
@@ -39,9 +40,11 @@ class LeaderClient:
             await _cancel_all(calls)
 
     async def call(self, method: str, body: Body, *, timeout: float = 10.0) -> Body:
-        """Call the leader, wherever it is. While one manager is silent for a while, the
-        next is asked: a dead one holds up nothing. Raises WireError or RefusedError of the last one heard."""
-        last_error: Exception = TransportError("this node knows no manager")
+        """Call the leader, following redirects and hedging after `HEDGE_DELAY` in case a manager is dead.
+
+        Raises the last TransportError or RemoteError if no call succeeds.
+        """
+        last_error: Exception = TransportError("no manager address is known to this node")
         queue = [address for _, address in self._get_managers()]
         calls: dict[str, asyncio.Task[Body]] = {}
         pending: set[asyncio.Task[Body]] = set()

@@ -1,7 +1,6 @@
-"""A node inside a cluster: its wire, its agent, its manager if it is one, and its certificate.
+"""Runs a cluster member's components: RPC transport, agent, manager and certificate renewal.
 
-What belongs here: starting and stopping these together, following the role that the cluster gives, renewal.
-What does not: how a node enters or leaves a cluster (node.py).
+Starts and stops them together and applies role changes. Joining and leaving are in node.py.
 """
 
 from __future__ import annotations
@@ -34,20 +33,23 @@ from swarmpy.state.snapshot import ClusterState
 logger = logging.getLogger(__name__)
 
 RAFT_LOG_MISSING = (
-    "the journal of this manager is missing from its state directory, and with it what it promised and "
-    "whom it voted for: it must not take part again under this seat; demote this node and promote it again "
-    "('swarmpy node demote', 'swarmpy node promote' on another manager), or, where it was the only manager, "
-    "put the directory back from a backup or leave with --force"
+    "this manager's Raft log is missing from its state directory. Its votes and acknowledged entries "
+    "are lost, so it cannot rejoin as the same Raft member. Run 'swarmpy node demote' and then "
+    "'swarmpy node promote' for this node on another manager. If it was the only manager, restore the "
+    "directory from a backup or leave with --force"
 )
 SHUTDOWN_NOTICE_TIMEOUT = 2.0
-"""Seconds for telling the leader that this daemon ends."""
+"""Timeout for notifying the leader of a daemon shutdown, in seconds."""
 RETRY_INTERVAL = 1.0
-"""Seconds between attempts to take a seat among the managers, or to start a log that stopped."""
+"""Seconds between attempts to start the manager or agent, or to rerun a failed background task."""
 
 
 class ClusterMember:
-    """See the file's charter. `removed` is called when the cluster no longer knows this node, `moved` when a
-    manager has to listen elsewhere: it begins anew, as after a restart of the daemon, and is `here` then."""
+    """A running cluster member.
+
+    `removed` is called when the node is removed from the cluster. `moved` is called when a manager's listen
+    address changes; the caller then creates a new member with that `current_address`.
+    """
 
     def __init__(
         self,
@@ -105,50 +107,50 @@ class ClusterMember:
         self._managers_changed = asyncio.Event()
         self._listening = False
         self._errors: dict[str, str] = {}
-        """By what has them."""
+        """Current errors, by background task name."""
 
     @property
     def record(self) -> MembershipRecord:
-        """What this node remembers of its membership."""
+        """This node's membership record."""
         return self._records.current
 
     @property
     def address(self) -> str:
-        """The address of this node, as others know it or will."""
+        """The IP address that this node advertises."""
         return self._address_monitor.current.host
 
-    # ------------------------------------------------------------ what others see
+    # ---- status
 
     @property
     def is_manager(self) -> bool:
-        """Whether this node is a manager, also one that is not at its post yet, or cannot be."""
+        """Whether this node has the manager role, even if its manager is not running."""
         return self._manager is not None or self._identity.certificate.role == "manager"
 
     @property
     def certificate_validity(self) -> tuple[int, int]:
-        """When this node's certificate begins and ends, in ns since the epoch."""
+        """Start and end of the node certificate's validity, in ns since the epoch."""
         return self._identity.certificate.not_before, self._identity.certificate.not_after
 
     @property
     def problem(self) -> str:
-        """What keeps this node from doing its part; "" when nothing does."""
+        """The error that keeps this node from working, or ""."""
         failure = self._manager.problem if self._manager else None
         message = failure or next(iter(self._errors.values()), "") or self._raft_member.problem
         return message or self._renewal.problem or self._agent.unknown_node_error
 
     @property
     def control(self) -> ControlPlane | None:
-        """The control plane of this node's manager."""
+        """The control plane, or None if no manager is running."""
         return self._manager.control if self._manager else None
 
     @property
     def standalones(self) -> AttachmentManager | None:
-        """The containers of this node's users in networks of the cluster."""
+        """The attachment manager for this node's standalone containers."""
         return self._agent.attachments
 
     @property
     def managers(self) -> tuple[tuple[str, str], ...]:
-        """(node id, address) of the managers known."""
+        """(node ID, address) of each known manager."""
         return tuple(self._manager_addresses(self._address_monitor.current.advertise))
 
     def _manager_addresses(self, own_address: str) -> list[tuple[str, str]]:
@@ -158,11 +160,14 @@ class ClusterMember:
     def _peer_addresses(self) -> list[str]:
         return [address for one, address in self.record.managers if one != self.record.node_id]
 
-    # ------------------------------------------------------------ life
+    # ---- lifecycle
 
     async def start(self, engine_info: Mapping[str, Any], *, bootstrap: bool) -> None:
-        """Take part for the first time. `engine`: what the Engine said of itself just now. Raises OSError,
-        ValueError or WireError with a sentence; it can still say goodbye then, and has to be stopped."""
+        """Start after an init or join. `engine_info` is a fresh response to the Engine's GET /info.
+
+        Raises OSError, ValueError or TransportError. The caller may then still call `notify_leave`, and must
+        call `stop`.
+        """
         if self._identity.certificate.role == "manager":
             await self._start_manager(bootstrap=bootstrap)
         await self._agent.start(engine_info)
@@ -173,15 +178,18 @@ class ClusterMember:
         self._spawn(self._watch_address, "address")
 
     async def resume(self) -> None:
-        """Take part again after a restart. What keeps the manager from its part is tried again until it
-        works (`problem` says what it is), and meanwhile the agent does its own."""
+        """Start after a daemon restart.
+
+        If the manager fails to start, it is retried in the background while the agent runs, and `problem`
+        reports the error.
+        """
         self._role_changed.set()
         role_task = self._spawn(self._watch_role, "role")
         applied = asyncio.ensure_future(self._role_applied.wait())
         await asyncio.wait({role_task, applied}, return_when=asyncio.FIRST_COMPLETED)
         applied.cancel()
         if role_task.done():
-            role_task.result()  # it was cancelled: this node stops
+            role_task.result()  # cancelled because the node is stopping
         if not await self._start_agent():
             self._spawn(self._retry_start_agent, "agent")
         self._spawn(self._renewal.run, "renewal")
@@ -190,27 +198,30 @@ class ClusterMember:
         self._spawn(self._watch_address, "address")
 
     async def _start_agent(self) -> bool:
-        """Whether the agent runs; `problem` says why it does not."""
+        """Start the agent and return whether that succeeded. A failure is reported in `problem`."""
         try:
             await self._agent.start()
         except OSError as error:
             if self._errors.get("agent") != str(error):
-                logger.error("the agent of this node does not start yet: %s", error)
+                logger.error("agent failed to start, retrying: error=%s", error)
             self._errors["agent"] = str(error)
             return False
         self._errors.pop("agent", None)
         return True
 
     async def _retry_start_agent(self) -> None:
-        """A kernel that is short of memory for a moment costs no node its place."""
+        """Retry until the agent starts, to survive transient failures such as low kernel memory."""
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
             if await self._start_agent():
                 return
 
     async def stop(self, *, machine: bool | None = None) -> None:
-        """Stop; containers stay as they are. `machine`: whether the machine shuts down or just the daemon
-        ends, for the leader to know; None where it is not told."""
+        """Stop all components, leaving containers running.
+
+        Unless `machine` is None, notify the leader of the stop and of whether the host is shutting
+        down.
+        """
         current = asyncio.current_task()
         tasks = [task for task in self._tasks if task is not current]
         for task in tasks:
@@ -221,35 +232,33 @@ class ClusterMember:
         if machine is not None:
             body = {"node_id": self.record.node_id, "machine": machine}
             await self._leader.notify("node.ends", body, timeout=SHUTDOWN_NOTICE_TIMEOUT)
-        await self._deps.disk.run_blocking(
-            _noop
-        )  # what was being written is on the disk now, not after a wipe
+        await self._deps.disk.run_blocking(_noop)  # flush pending writes before any wipe
         if self._manager is not None:
             await self._manager.stop()
         await self._transport.stop()
-        self._raft_member.joined.set()  # nobody waits for it here any more
+        self._raft_member.joined.set()  # release `wait_ready` callers
 
     async def wipe(self) -> None:
-        """Stop, and stop and remove all containers of the cluster on this node."""
+        """Stop and remove the cluster's containers on this node, then stop all components."""
         await self._agent.wipe()
         await self.stop()
 
     async def notify_leave(self) -> None:
-        """Tell the leader that this node leaves; best effort."""
+        """Notify the leader that this node is leaving. Best effort."""
         await self._leader.notify("node.leave", {"node_id": self.record.node_id}, timeout=5.0)
 
     async def wait_ready(self) -> None:
-        """Return once this node is registered; a manager also has its seat."""
+        """Wait until a manager has joined the Raft group. Returns immediately on a worker."""
         if self._identity.certificate.role == "manager":
             await self._raft_member.joined.wait()
 
     async def force_new_cluster(self) -> None:
-        """Begin anew as the only manager, keeping the committed state (--force-new-cluster)."""
+        """Become the only manager, keeping the committed state (--force-new-cluster)."""
         if self._manager is None:
             raise Unavailable("this node is not a manager")
         await self._manager.force_new_cluster()
 
-    # ------------------------------------------------------------ manager
+    # ---- manager
 
     async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
         store = Store()
@@ -286,10 +295,10 @@ class ClusterMember:
             await manager.stop()
             raise
         self._manager = manager
-        self._spawn(lambda: self._maintain_membership(manager), "seat")
+        self._spawn(lambda: self._maintain_membership(manager), "raft-membership")
 
     def _check_log_not_lost(self) -> None:
-        """Nothing of a log is on the disk. Whoever empties it to make room must not have us vote anew."""
+        """Raise ValueError if this member's log was deleted, since it could then vote twice in a term."""
         if self.record.has_log:
             raise ValueError(RAFT_LOG_MISSING)
 
@@ -303,16 +312,18 @@ class ClusterMember:
             self._role_changed.set()
 
     async def _request_membership(self, body: Body) -> Body:
-        new = body["lineage"] is None  # and gets all of the log before it has the seat
+        new = body["lineage"] is None  # a new member must first receive the whole log
         return await self._call_leader("control.join_raft", body, timeout=30.0 if new else 10.0)
 
     async def _call_leader(self, method: str, body: Body, *, timeout: float = 10.0) -> Body:
-        """Where that is this node's own manager, no wire is needed, for which it may lack a certificate."""
+        """Call the leader. A local leader is called directly, which works even without a valid
+        certificate.
+        """
         if self._manager is not None and self._manager.log.status().role is RaftRole.LEADER:
             return await self._manager.leader.call(method, body)
         return await self._leader.call(method, body, timeout=timeout)
 
-    # ------------------------------------------------------------ what the cluster says
+    # ---- cluster updates
 
     def _on_cluster(self, message: m.Welcome | m.ClusterUpdate) -> None:
         if self._raft_member.accept_role(message, self._role):
@@ -324,8 +335,9 @@ class ClusterMember:
             self._managers_changed.set()
 
     async def _persist_managers(self) -> None:
-        """Write down who the managers are whenever that changes: after a restart they are the way back, and
-        those that were known at the join may all be gone by then."""
+        """Persist the manager list on every change. After a restart, the managers known at join may all be
+        gone.
+        """
         backoff = Backoff(logger)
         while True:
             await self._managers_changed.wait()
@@ -335,20 +347,20 @@ class ClusterMember:
                 backoff.reset("managers")
             except OSError as error:
                 self._managers_changed.set()
-                reason = f"the managers' addresses cannot be written down yet: {error}"
+                reason = f"cannot persist the manager addresses: {error}"
                 await asyncio.sleep(backoff.record_failure("managers", reason))
 
     async def _on_removed(self) -> None:
         self._spawn(self._removed_callback, "removed")
 
     async def _watch_role(self) -> None:
-        """Whenever the role may have changed, make of this node what it says; again until that works."""
+        """Apply each role change, retrying until it succeeds."""
         while True:
             await self._role_changed.wait()
             self._role_changed.clear()
             try:
                 await self._apply_role()
-            except Exception as error:  # a defect, too, costs no more than a pause
+            except Exception as error:  # retry even after a bug
                 self._record_failure("role", error, self._errors.get("role"))
                 self._role_applied.set()
                 await asyncio.sleep(RETRY_INTERVAL)
@@ -358,52 +370,56 @@ class ClusterMember:
                 self._role_applied.set()
 
     async def _apply_role(self) -> None:
-        """Renew the certificate when the role changed, then start or stop the manager."""
-        await (
-            self._leave_raft_if_needed()
-        )  # what an earlier attempt left half-done, before another seat is taken
+        """Renew the certificate if the role changed, then start or stop the manager."""
+        await self._leave_raft_if_needed()  # finish an interrupted removal before rejoining
         await self._renewal.ensure_role()
         await self._leave_raft_if_needed()
         if self._identity.certificate.role == "manager" and self._manager is None:
-            logger.info("this node is a manager")
+            logger.info("starting manager")
             if not self._listening:
                 self._address_monitor.current = self._address_monitor.detect()
             await self._start_manager(bootstrap=False, retry_in_background=True)
 
     async def _leave_raft_if_needed(self) -> None:
-        """Give up the seat of a worker, one that was lost, and one that was given up half."""
+        """Discard the Raft membership after a demotion, a removal or an interrupted discard."""
         worker = self._identity.certificate.role == "worker" and (self._manager or self.record.has_log)
         if not (worker or self._raft_member.must_rejoin or self.record.leaving_raft):
             return
         if self._manager is not None:
-            logger.info("this node is a worker now" if worker else "this manager needs another seat")
+            logger.info(
+                "stopping manager: demoted to worker"
+                if worker
+                else "stopping manager: must rejoin as a new Raft member"
+            )
             await self._manager.stop()
             self._manager = None
         await self._raft_member.discard()
 
     async def _watch_address(self) -> None:
-        """A manager is known by its address: where its machine has another one, it goes by that."""
+        """Track address changes. Restart the member if a manager's listen address changes."""
         while True:
             address = await self._address_monitor.wait_moved()
             if self._listening:
-                logger.warning("this manager is at %s now", address.advertise)
+                logger.warning("manager address changed: address=%s", address.advertise)
                 if address.listen != self._address_monitor.current.listen:
                     break
             self._address_monitor.current = address
         await self._moved_callback(address)
 
     def _record_failure(self, name: str, error: Exception, last_message: str | None) -> str:
-        """Show what is wrong; the daemon's log has it once, and where it is a defect with its traceback."""
-        asyncio.get_running_loop()  # raises where there is none: what is closed after its loop has not failed
+        """Record an error for `problem` and log it if it changed, with a traceback if it is unexpected."""
+        asyncio.get_running_loop()  # raises without a loop: finalization after loop shutdown is not a failure
         message = str(error) or type(error).__name__
         if message != last_message:
             unexpected = not isinstance(error, (OSError, ValueError, TransportError))
-            logger.error("%s failed, and is tried again: %s", name, message, exc_info=unexpected)
+            logger.error(
+                "background task failed, retrying: task=%s error=%s", name, message, exc_info=unexpected
+            )
         self._errors[name] = message
         return message
 
     def _spawn(self, work: Callable[[], Awaitable[None]], name: str) -> asyncio.Task[None]:
-        """Do it in the background, again where it fails: nobody else would until the daemon restarts."""
+        """Run `work` in a background task, and rerun it whenever it fails."""
 
         async def run() -> None:
             last_message = None
@@ -422,4 +438,4 @@ class ClusterMember:
 
 
 def _noop() -> None:
-    """A job that only waits for the jobs before it."""
+    """Do nothing. Used as a barrier in the disk's job queue."""

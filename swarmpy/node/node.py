@@ -1,8 +1,4 @@
-"""A node and its membership: ports.LocalNode over a Toolbox.
-
-What belongs here: init, join, leave, recovery after a restart, becoming manager or worker when the cluster
-says so. What does not: adapters (the toolbox brings them), HTTP (api/), any decision of the cluster.
-"""
+"""The implementation of `ports.LocalNode`: init, join, leave and recovery after a restart."""
 
 from __future__ import annotations
 
@@ -40,7 +36,7 @@ from swarmpy.ports import (
 logger = logging.getLogger(__name__)
 
 JOIN_TIMEOUT = 20.0
-"""Seconds that a join call waits before it says that it goes on in the background (Docker)."""
+"""Seconds after which a join request returns and the join continues in the background, as in Docker."""
 
 ALREADY_IN_SWARM = (
     'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
@@ -50,8 +46,8 @@ JOIN_TIMED_OUT = (
     'background. Use the "docker info" command to see the current swarm status of your node.'
 )
 JOIN_ABORTED = (
-    "This node did not join: it left, or was removed from the swarm, before it had taken its place. See what "
-    '"docker info" says of it, then join again.'
+    "The join was aborted: this node left or was removed from the swarm before the join completed. "
+    'Check its status with "docker info", then join again.'
 )
 MANAGER_LEAVE = (
     "You are attempting to leave the swarm on a node that is participating as a manager. "
@@ -59,10 +55,10 @@ MANAGER_LEAVE = (
     "inaccessible. The only way to restore a swarm that has lost consensus is to reinitialize it with "
     "`--force-new-cluster`. Use `--force` to suppress this message."
 )
-RECORD_UNREADABLE = "this node's membership cannot be read from its disk yet ({why}); it is tried again"
+RECORD_UNREADABLE = "cannot read this node's membership record ({why}); retrying"
 LEAVE_WITH_RAFT_LOG = (
-    "This node keeps the log of a manager, maybe of the last one, which leaving erases with all state of the "
-    "swarm in it. Use `--force` to ignore this message. What is wrong here: {why}"
+    "This node has a manager's Raft log and may be the last manager. Leaving erases the log and all "
+    "swarm state in it. Use `--force` to ignore this message. Current error: {why}"
 )
 LAST_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. "
@@ -71,7 +67,7 @@ LAST_MANAGER = (
 
 
 class Node:
-    """A node's cluster membership. `on_change` is called after the node has entered or left a cluster."""
+    """A node's cluster membership. `on_change` is called after the node joins or leaves a cluster."""
 
     def __init__(self, deps: NodeDependencies, on_change: Callable[[], None] = lambda: None) -> None:
         self._deps, self._on_change = deps, on_change
@@ -80,13 +76,13 @@ class Node:
         self._join_task: asyncio.Task[None] | None = None
         self._resume_task: asyncio.Task[None] | None = None
         self._pending_csrs: dict[JoinRequest, tuple[bytes, bytes]] = {}
-        """The key and request of a join that was not answered: who asks again is the same node."""
+        """The key and CSR of an unanswered join, reused so that a retry is recognized as the same node."""
         self._error = ""
 
-    # ------------------------------------------------------------ ports.LocalNode
+    # ---- ports.LocalNode
 
     def view(self) -> NodeView:
-        """The present state."""
+        """Return the node's current status."""
         member = self._member
         if member is None:
             if self._join_task is not None and not self._join_task.done():
@@ -106,18 +102,23 @@ class Node:
 
     @property
     def control(self) -> ControlPlane | None:
-        """The control plane; None where this node is no active manager."""
+        """The control plane, or None if this node is not an active manager."""
         return self._member.control if self._member else None
 
     async def start(self) -> None:
-        """Take up the membership found on disk, if any. What is wrong with it shows in `view().error`; a disk
-        that does not let it be read is asked again in the background."""
+        """Resume the membership stored on disk, if any.
+
+        Failures are reported in `view().error`. Disk read errors are retried in the background.
+        """
         if not await self._resume():
             self._resume_task = asyncio.create_task(self._retry_resume(), name="membership")
 
     async def stop(self, *, machine: bool = False) -> None:
-        """Stop taking part, leaving containers and state as they are. The leader is told, and whether the
-        `machine` shuts down: if not it waits longer than it would for a daemon that just disappears."""
+        """Stop the node, leaving containers and state in place.
+
+        Notifies the leader. Unless `machine` signals a host shutdown, the leader expects a restart and
+        waits longer than usual before marking the node down.
+        """
         for task in (self._join_task, self._resume_task):
             if task is not None:
                 task.cancel()
@@ -126,7 +127,7 @@ class Node:
             await self._member.stop(machine=machine)
 
     async def init(self, request: InitRequest) -> str:
-        """Begin a cluster."""
+        """Create a cluster and return this node's ID."""
         async with self._lock:
             if request.force_new_cluster and self.view().state != "inactive":
                 return await self._force_new_cluster()
@@ -170,7 +171,7 @@ class Node:
                 raise InvalidArgument("at least 1 RemoteAddr is required to join")
             if not request.token:
                 raise InvalidArgument(
-                    "a join token is required: ask a manager with 'docker swarm join-token worker'"
+                    "a join token is required: run 'docker swarm join-token worker' on a manager"
                 )
             engine_info = await self._check_engine()
             self._error = ""
@@ -184,26 +185,26 @@ class Node:
         self._join_task.result()
 
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
-        """Places in networks for a container of this node."""
+        """Attach a local standalone container to cluster networks."""
         return await self._require_standalones().attach(request)
 
     def finish_attach(self, standalone_id: str) -> None:
-        """The container is made, or will not be."""
+        """Signal that the container has been created, or never will be."""
         if self._member is not None and self._member.standalones is not None:
             self._member.standalones.attach_finished(standalone_id)
 
     async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
-        """The container gives up its places."""
+        """Detach a standalone container from `networks`, or from all networks if empty."""
         await self._require_standalones().detach(standalone_id, networks)
 
     def _require_standalones(self) -> AttachmentManager:
         standalones = self._member.standalones if self._member is not None else None
         if standalones is None:
-            raise Unavailable("This node is not part of a swarm, or has no networks of one")
+            raise Unavailable("This node is not part of a swarm, or swarm networking is not available on it")
         return standalones
 
     async def leave(self, *, force: bool = False) -> None:
-        """Leave: say goodbye, stop and remove the cluster's containers, forget everything."""
+        """Leave the cluster: notify the leader, remove the cluster's containers and wipe the local state."""
         joining = self._join_task is not None and not self._join_task.done()
         if self._join_task is not None and joining:
             self._join_task.cancel()
@@ -226,10 +227,10 @@ class Node:
             self._member = None
             self._wipe_state()
 
-    # ------------------------------------------------------------ steps
+    # ---- helpers
 
     async def _resume(self, current_address: NodeAddress | None = None) -> bool:
-        """Take up the membership found on disk, if any. False where that is to be tried again."""
+        """Resume the membership stored on disk, if any. Returns False if this should be retried."""
         previous_member, previous_error = self._member, self._error
         self._error = ""
         try:
@@ -247,12 +248,12 @@ class Node:
             if isinstance(error, OSError) and self._member is previous_member:
                 self._error, retry = RECORD_UNREADABLE.format(why=error.strerror or error), True
             if self._error != previous_error:
-                logger.error("this node cannot take up its place in the cluster: %s", self._error)
+                logger.error("cannot resume cluster membership: error=%s", self._error)
             return not retry
         return True
 
     async def _retry_resume(self) -> None:
-        """A disk that fails for a moment, or a machine that has no file left to open, costs no place."""
+        """Retry `_resume`, to survive transient disk errors and descriptor exhaustion."""
         done = False
         while not done:
             await asyncio.sleep(RETRY_INTERVAL)
@@ -261,7 +262,7 @@ class Node:
         self._on_change()
 
     def _has_raft_log(self) -> bool:
-        """Whether there is a manager's log on the disk, as far as it can be read."""
+        """Return whether the disk has a Raft log. Assumes that it does if the disk is unreadable."""
         try:
             return record.has_raft_log(self._deps.disk)
         except OSError:
@@ -272,19 +273,19 @@ class Node:
             raise Unavailable(ALREADY_IN_SWARM)
         if self._join_task is not None and not self._join_task.done():
             raise Unavailable(
-                'This node is joining a swarm at the moment; use "docker swarm leave" to give that up first.'
+                'This node is already joining a swarm. Use "docker swarm leave" to cancel that attempt first.'
             )
 
     async def _check_engine(self) -> Mapping[str, Any]:
-        """What the Engine says of itself. Raises Unavailable where it does not answer."""
+        """Return the Engine's info. Raises Unavailable if it is not responding or is in a Docker swarm."""
         try:
             info = await self._deps.engine.info()
         except EngineError as error:
             raise Unavailable(f"this node needs a running Docker Engine: {error}") from None
         if (info.get("Swarm") or {}).get("LocalNodeState", "inactive") != "inactive":
             raise Unavailable(
-                "this node's Docker Engine is itself part of a Docker swarm: leave that one first "
-                "(with the docker command line, on the Engine's own socket: 'swarm leave --force')"
+                "this node's Docker Engine is already part of a Docker swarm: run 'docker swarm leave "
+                "--force' against the Engine's own socket first"
             )
         return info
 
@@ -296,7 +297,7 @@ class Node:
         *,
         bootstrap: bool,
     ) -> None:
-        """Write down the membership and take it up."""
+        """Persist the membership and start the member."""
         try:
             encryptor = self._deps.make_encryptor(create=True)
             self._member = ClusterMember(
@@ -306,7 +307,7 @@ class Node:
             record.save(self._deps.disk, membership)
             await self._member.start(engine_info, bootstrap=bootstrap)
         except (OSError, ValueError, TransportError) as error:
-            raise Unavailable(f"this node could not take up its place in the cluster: {error}") from error
+            raise Unavailable(f"cannot start this node as a cluster member: {error}") from error
 
     async def _submit_init(self, command: InitCluster) -> None:
         if self._member is None or self._member.control is None:
@@ -315,15 +316,15 @@ class Node:
 
     async def _force_new_cluster(self) -> str:
         if self._member is None or not self._member.is_manager:
-            raise Unavailable("--force-new-cluster needs a node that is a manager of the lost cluster")
+            raise Unavailable("--force-new-cluster must be run on a manager of the cluster to recover")
         try:
             await self._member.force_new_cluster()
         except (OSError, ValueError, RaftError) as error:
-            raise Unavailable(f"a new cluster cannot be made of what this manager keeps: {error}") from error
+            raise Unavailable(f"cannot create a new cluster from this manager's state: {error}") from error
         return self._member.record.node_id
 
     async def _abort_membership(self) -> None:
-        """Undo a membership that could not be taken up."""
+        """Roll back a membership that failed to start."""
         if self._member is not None:
             await self._member.stop()
         self._member = None
@@ -331,39 +332,37 @@ class Node:
 
     def _wipe_state(self) -> None:
         if self._resume_task is not None:
-            self._resume_task.cancel()  # there is nothing left to be read
+            self._resume_task.cancel()  # there is nothing left to resume
         self._deps.wipe()
         self._error = ""
         self._on_change()
 
     async def _on_removed(self) -> None:
-        """The cluster removed this node: its tasks end, and it says so."""
+        """Handle removal from the cluster: remove all tasks, wipe the state and report an error."""
         member = self._member
         if member is None:
             return
         if self._join_task is not None:
-            self._join_task.cancel()  # a manager that still waited for its seat
+            self._join_task.cancel()  # a manager may still be waiting to join the Raft group
         await member.wipe()
-        self._deps.wipe()  # where the disk refuses, it is tried again, and nobody joins before
+        self._deps.wipe()  # retried on a disk error; no join is possible until it succeeds
         self._member = None
         self._error = "this node was removed from the swarm: leave with --force, then join again"
         self._on_change()
 
     async def _on_moved(self, current_address: NodeAddress) -> None:
-        """A manager listens elsewhere from now on: take the membership up anew, as a new daemon would."""
+        """Restart the member on a new listen address, as after a daemon restart."""
         async with self._lock:
             previous = self._member
             if previous is not None:
                 await previous.stop(machine=False)
-        while (
-            previous is not None and self._member is previous
-        ):  # a disk that fails for a moment costs no place
+        while previous is not None and self._member is previous:  # retry on transient disk errors
             async with self._lock:
                 await self._resume(current_address)
             self._on_change()
             await asyncio.sleep(RETRY_INTERVAL if self._member is previous else 0)
 
-    # ------------------------------------------------------------ joining
+    # ---- joining
 
     async def _join(self, request: JoinRequest, engine_info: Mapping[str, Any]) -> None:
         try:
@@ -395,7 +394,7 @@ class Node:
 
 
 def _hostname(engine_info: Mapping[str, Any]) -> str:
-    """The host name that the Engine reports."""
+    """Return the hostname that the Engine reports."""
     return str(engine_info.get("Name", ""))
 
 
@@ -405,6 +404,6 @@ def _leave_error_message(member: ClusterMember) -> str:
 
 
 def _log_background_join_failure(joining: asyncio.Task[None]) -> None:
-    """Joining went on after whoever asked for it had been told so: nobody else hears how it ended."""
+    """Log the failure of a join that outlived its request, since no caller receives the error."""
     if not joining.cancelled() and (error := joining.exception()) is not None:
-        logger.warning("this node did not join: %s", error)
+        logger.warning("background join failed: error=%s", error)

@@ -1,7 +1,6 @@
-"""A manager's seat in the log, as its node sees it: taking it, keeping it, giving it up.
+"""The node's side of Raft membership: joining, keeping the address current, and discarding the log.
 
-What belongs here: what the node remembers of the seat, whose word makes it forget the log. What does not:
-taking part (manager/), the leader's side (manager/membership/roles), how seats are called (model/ids).
+The leader's side is in manager/membership/roles.
 """
 
 from __future__ import annotations
@@ -21,16 +20,18 @@ from swarmpy.ports import Body, RaftError, RaftRole, RaftStatus, RemoteError, Re
 logger = logging.getLogger(__name__)
 
 RETRY_INTERVAL = 1.0
-"""Seconds between attempts to take the seat."""
+"""Seconds between attempts to join the Raft group."""
 CHECK_INTERVAL = 5.0
-"""Seconds between looks whether it is kept still."""
+"""Seconds between checks that this node is still a member."""
 MAX_ROLE_VERSIONS = 100
-"""So many of the last roles are remembered."""
+"""Number of recent role versions to retain."""
 
 
 class LocalRaftMember:
-    """See the file's charter. `address()` is how others dial this manager; `ask(body)` asks the leader for
-    the seat (`control.join_raft`)."""
+    """This node's Raft membership.
+
+    `address` returns the manager's advertise address. `request_join` calls `control.join_raft` on the leader.
+    """
 
     def __init__(
         self,
@@ -40,26 +41,28 @@ class LocalRaftMember:
     ) -> None:
         self._records, self._address, self._request_join = records, address, request_join
         self.joined = asyncio.Event()
-        """Set once the seat is taken, and where none is needed."""
+        """Set once this node is a Raft member, or no longer needs to be one."""
         self.must_rejoin = False
-        """Whether this node needs another seat: its log is to be given up."""
+        """Whether this node must discard its log and rejoin under a new member ID."""
         self._epoch_mismatch = self._stale_role = False
         self._unreachable_error = ""
         self._latest_generation = 0
 
     @property
     def problem(self) -> str:
-        """Why the node has no seat, or not at its address, where that needs an operator; "" otherwise."""
+        """A membership or address error that needs operator action, or ""."""
         return NOT_RAFT_MEMBER if self._epoch_mismatch or self._stale_role else self._unreachable_error
 
     @property
     def id(self) -> str:
-        """The id of the seat in the log."""
+        """The Raft member ID."""
         return raft_member_id(self._records.current.node_id, self._records.current.generation)
 
     async def maintain(self, log: ReplicatedLog, is_current: Callable[[], bool]) -> None:
-        """Ask the leader for the seat until it is taken, and whenever it may be lost, while it is `held`:
-        who was demoted and promoted again while it was away needs another one, and is told so (`lost`)."""
+        """Request membership until it is granted, and again whenever it may be lost, while `is_current()`.
+
+        A node that was demoted and promoted while offline needs a new member ID; this sets `must_rejoin`.
+        """
         while is_current() and not self.must_rejoin:
             status = log.status()
             role = status.role
@@ -85,24 +88,23 @@ class LocalRaftMember:
                 {"node_id": record.node_id, "seat": member_id, "address": self._address(), "lineage": epoch}
             )
         except RemoteError as rejection:
-            logger.info("no seat among the managers yet: %s", rejection.message)
+            logger.info("raft join rejected, retrying: reason=%s", rejection.message)
             unchanged = (member_id, epoch) == (
                 self.id,
                 log.epoch,
-            )  # not one given up, or a log begun, meanwhile
-            if (
-                unchanged and log.status().role is not RaftRole.STOPPED
-            ):  # a stopped one does not say whose it is
+            )  # the member ID or epoch may have changed during the call
+            if unchanged and log.status().role is not RaftRole.STOPPED:  # a stopped log has no known epoch
                 self._handle_rejection(rejection)
         except (OSError, TransportError, RaftError) as error:
-            logger.info("no seat among the managers yet: %s", error)
+            logger.info("raft join failed, retrying: error=%s", error)
         else:
             self._epoch_mismatch, self._unreachable_error = False, ""
             self.joined.set()
 
     def _handle_rejection(self, rejection: RemoteError) -> None:
-        """The log is given up where its seat was, or where it is of another history and somebody made this
-        node a manager anew since it took that seat. What the leader only remembers is no reason."""
+        """Set `must_rejoin` if this member was removed, or if the log epochs differ and the node was promoted
+        again since it joined. A role that the leader merely inherited is no reason to discard the log.
+        """
         record = self._records.current
         self._epoch_mismatch = rejection.code == EPOCH_MISMATCH
         self._unreachable_error = rejection.message if rejection.code == UNREACHABLE else ""
@@ -115,17 +117,17 @@ class LocalRaftMember:
             self.must_rejoin = True
 
     async def _sync_address(self, log: ReplicatedLog, status: RaftStatus) -> None:
-        """See that the others know this manager where it is, and say so after a restart."""
+        """Announce this manager's address if the Raft configuration has another one, as after a restart."""
         address = self._address()
         if any(member.id == self.id and member.address != address for member in status.members):
             await self._join(log)
             return
         self._unreachable_error = ""
-        with suppress(OSError):  # it is tried again
+        with suppress(OSError):  # retried on the next check
             await self.record_log_exists(log)
 
     async def record_log_exists(self, log: ReplicatedLog) -> None:
-        """This seat has a log now, and is never taken up without it. Raises OSError."""
+        """Persist that this member has a log, so that it never starts without one. Raises OSError."""
         record = self._records.current
         if log.failure is None and not (
             record.has_log
@@ -139,8 +141,10 @@ class LocalRaftMember:
             )
 
     def accept_role(self, message: m.Welcome | m.ClusterUpdate, role: str) -> bool:
-        """Whether the role that a leader tells a node in this `role` counts. A word is obeyed once: one that
-        was followed by others is what another history of the cluster remembers."""
+        """Return whether to accept the role in `message`, given the current `role`.
+
+        Each role version is applied once. A superseded version comes from another log epoch and is ignored.
+        """
         versions = self._records.current.role_versions
         if message.role_version not in versions:
             versions = (*versions, message.role_version)[-MAX_ROLE_VERSIONS:]
@@ -149,18 +153,21 @@ class LocalRaftMember:
         return not self._stale_role
 
     async def discard(self) -> None:
-        """Forget the log, then remember that the next seat is another one: who is stopped between them does
-        both again. In the other order, files might stay that the next seat cannot read. Raises OSError."""
+        """Delete the Raft log, then advance the member generation. Raises OSError.
+
+        After a crash in between, both steps are repeated. The reverse order could leave files that the next
+        member cannot read.
+        """
         disk = self._records.disk
         generation = max(
             self._records.current.generation, self._latest_generation
-        )  # a disk that was put back knows of an older one
-        with suppress(OSError):  # on a full disk there may be room once the log is gone
+        )  # a restored backup may have an older generation
+        with suppress(OSError):  # on a full disk, deleting the log may free space
             await self._records.update(leaving_raft=True, generation=generation)
 
         def delete_log() -> None:
             for directory in RAFT_DIRS:
-                disk.mkdir(directory)  # where it was lost, too
+                disk.mkdir(directory)  # it may be missing
                 for name in disk.list(directory):
                     disk.unlink(f"{directory}/{name}")
                 disk.sync_dir(directory)

@@ -1,4 +1,4 @@
-"""What a node remembers of its membership between restarts: one small file, replaced atomically."""
+"""The node's persistent membership record: one small file, replaced atomically."""
 
 from __future__ import annotations
 
@@ -13,49 +13,53 @@ from swarmpy.ports import Disk
 
 FILE = "node.json"
 LEFT_FILE = "left.json"
-"""What the record is called while this node forgets everything: who is cut off in the middle has left."""
+"""The record is renamed to this during a wipe, so that an interrupted wipe still counts as having left."""
 RAFT_DIRS = ("raft/journal", "raft/snapshot")
 RECORD_MISSING = (
-    f"this node keeps the log of a manager, but its membership record {FILE} is missing from the state "
-    "directory: put it back from a backup and restart the daemon, or leave with --force and join again"
+    f"this node has a manager's Raft log, but its membership record {FILE} is missing from the state "
+    "directory: restore it from a backup and restart the daemon, or leave with --force and join again"
 )
 UNKNOWN_ROLE_VERSION = -1
-"""No word: which one it was is not known."""
+"""Placeholder for a role version that is not known."""
 
 
 class MembershipRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """Membership of this node. Addresses are HOST:PORT; `managers` are (node id, address)."""
+    """This node's membership. Addresses are HOST:PORT, and `managers` are (node ID, address) pairs."""
 
     node_id: str
     cluster_id: str
     listen: str
     advertise: str
     advertise_is_local: bool = msgspec.field(default=False, name="own")
-    """Whether `advertise` was an address of this machine when it was chosen: if the machine loses it, it has
-    another one. One that was not is translated by somebody else, and stays."""
+    """Whether `advertise` was a local address when it was chosen. If so, losing it means that the host's
+    address changed. Otherwise it is a NAT address and is kept.
+    """
     managers: tuple[tuple[str, str], ...] = ()
     generation: int = msgspec.field(default=0, name="seat")
-    """How often this node gave up a seat in the log: see model.ids.seat_id."""
+    """Number of times this node has left the Raft group; see `model.ids.raft_member_id`."""
     has_log: bool = msgspec.field(default=False, name="logged")
-    """Whether the log of this seat was on the disk: without it, its promises and votes are forgotten."""
+    """Whether this member has had a Raft log on disk. Losing it loses the member's votes and acknowledged
+    entries.
+    """
     role_versions: tuple[int, ...] = msgspec.field(default=(), name="words")
-    """`role_given` (objects.Node) of each role that this node was told, the present one last."""
+    """The `objects.Node.role_version` of each role received, the current one last."""
     joined_role_version: int = msgspec.field(default=UNKNOWN_ROLE_VERSION, name="seat_word")
-    """The one by which it took its seat."""
+    """The role version under which this node joined the Raft group."""
     leaving_raft: bool = msgspec.field(default=False, name="spent")
-    """Whether the seat is being given up: its log may be gone already."""
+    """Whether the Raft membership is being discarded. The log may already be deleted."""
 
 
 class _Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What is in the file: the record, and the CRC-32 of its text. A disk that changes a letter of an id or
-    an address would make this another node, which nothing else would notice."""
+    """The file format: the record and the CRC-32 of its JSON. Nothing else would detect a corrupted ID or
+    address.
+    """
 
     record: msgspec.Raw
     crc32: int
 
 
 def load(disk: Disk) -> MembershipRecord | None:
-    """The record; None outside a cluster. Raises ValueError with a sentence where it is damaged or lost."""
+    """Load the record, or return None if not in a cluster. Raises ValueError if it is corrupt or lost."""
     if not disk.exists(FILE):
         if has_raft_log(disk) and not disk.exists(LEFT_FILE):
             raise ValueError(RECORD_MISSING)
@@ -63,22 +67,22 @@ def load(disk: Disk) -> MembershipRecord | None:
     try:
         envelope = msgspec.json.decode(disk.read(FILE), type=_Envelope)
         if zlib.crc32(envelope.record) != envelope.crc32:
-            raise ValueError("its checksum does not match")
+            raise ValueError("checksum mismatch")
         return msgspec.json.decode(envelope.record, type=MembershipRecord)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise ValueError(
-            f"this node's membership record is damaged ({error}): leave with --force and join again"
+            f"this node's membership record is corrupt ({error}): leave with --force and join again"
         ) from error
 
 
 def has_raft_log(disk: Disk) -> bool:
-    """Whether there is a manager's log. Raises OSError."""
-    # a disk of their own may be mounted there, fresh
+    """Return whether the disk has a Raft log. Raises OSError."""
+    # A newly formatted file system may be mounted there.
     return any(set(disk.list(directory)) - {"lost+found"} for directory in RAFT_DIRS)
 
 
 def save(disk: Disk, record: MembershipRecord) -> None:
-    """Keep the record, durably."""
+    """Write the record atomically and durably."""
     disk.mkdir("")
     text = msgspec.json.encode(record)
     disk.replace(FILE, msgspec.json.encode(_Envelope(msgspec.Raw(text), zlib.crc32(text))))
@@ -86,19 +90,20 @@ def save(disk: Disk, record: MembershipRecord) -> None:
 
 @dataclass
 class RecordStore:
-    """The record of a node that runs. Several parts of it change it, each its own fields, and nobody's change
-    undoes another's, neither here nor on the disk."""
+    """A running node's membership record. Concurrent updates of different fields never overwrite each other,
+    in memory or on disk.
+    """
 
     disk: Disk
     current: MembershipRecord
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def update_in_memory(self, **fields: Any) -> None:
-        """What a leader tells: known at once, on the disk with the next change."""
+        """Update `fields` in memory. They are persisted by the next `update`."""
         self.current = msgspec.structs.replace(self.current, **fields)
 
     async def update(self, **fields: Any) -> None:
-        """These fields, once they are on the disk. Raises OSError, and has changed nothing."""
+        """Persist `fields`, then update them in memory. Raises OSError without changing anything."""
         async with self._lock:
             updated = msgspec.structs.replace(self.current, **fields)
             await self.disk.run_blocking(lambda: save(self.disk, updated))

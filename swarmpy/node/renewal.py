@@ -1,7 +1,7 @@
-"""A node's certificate: renewed in time, and at once when its role changes.
+"""Node certificate renewal, before expiry and immediately on a role change.
 
-It is used as soon as it is there, and written down as soon as the disk takes it: one that is full for weeks
-costs no node its place.
+A new certificate is used at once and persisted when possible, so a full disk does not cost the node its
+membership.
 """
 
 from __future__ import annotations
@@ -22,25 +22,32 @@ from swarmpy.ports import Body, RemoteError, TransportError
 logger = logging.getLogger(__name__)
 
 INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 3600.0
-"""Seconds: pauses between attempts double from the first to the last (SwarmKit's last is an hour)."""
+"""Bounds of the exponential retry backoff, in seconds. SwarmKit's maximum is also an hour."""
 MIN_RETRY_CAP = 30.0
-"""The last pause is a tenth of the time that the certificate has left, but no less than this."""
+"""The retry delay is capped at a tenth of the remaining validity, but the cap is at least this many
+seconds.
+"""
 MAX_ROLE_RETRY_DELAY = 5.0
-"""The last pause while the node has another role than its certificate."""
+"""Maximum retry delay while the certificate's role is out of date, in seconds."""
 CHECK_INTERVAL = 60.0
-"""Seconds between looks at the wall clock, which may jump, and between renewals."""
+"""Seconds between reads of the wall clock, which may jump. Also the minimum time between scheduled
+renewals.
+"""
 SAVE_FAILED = (
-    "this node's new certificate cannot be written down ({why}): see that its state directory can be written "
-    "to before the daemon is restarted, or the node may have to join again"
+    "cannot save this node's renewed certificate ({why}): make the state directory writable before "
+    "restarting the daemon, or the node may have to join again"
 )
 RENEWAL_OVERDUE = (
-    "this node's certificate expires at {end:%Y-%m-%dT%H:%M:%SZ}, and cannot be renewed since long: {why}"
+    "this node's certificate expires at {end:%Y-%m-%dT%H:%M:%SZ} and renewal keeps failing: {why}"
 )
 
 
 class CertificateRenewer:
-    """Keeps the identity fresh. `ask` asks the leader for a certificate (one that leads itself needs none for
-    that); `role` gives the one that this node has."""
+    """Renews the node's certificate.
+
+    `call_leader` calls the leader, which needs no certificate if the leader is local. `role` returns the
+    node's current role.
+    """
 
     def __init__(
         self,
@@ -53,15 +60,15 @@ class CertificateRenewer:
         self._deps, self._identity, self._encryptor = deps, identity, encryptor
         self.call_leader, self._role = call_leader, role
         self._lock = asyncio.Lock()
-        """One at a time: an answer that comes late must not bring back the role before."""
+        """Serializes renewals, so that a late reply cannot restore the previous role."""
         self._saved, self._renewed = identity.current, asyncio.Event()
-        """What is on the disk, and whether there may be something newer."""
+        """The identity on disk, and an event that is set when there may be a newer one."""
         self._renew_error = self._save_error = ""
-        """Why it cannot be renewed, and not be written down; "" where that went well."""
+        """The last renewal and save errors; "" after a success."""
 
     @property
     def problem(self) -> str:
-        """Why nobody speaks to this node, or soon will: its certificate has expired, say; "" if not."""
+        """Why the certificate is or will soon be unusable, such as expiry; otherwise ""."""
         certificate, now = self._identity.certificate, self._deps.clock.now()
         try:
             certificate.check_time(now)
@@ -73,7 +80,7 @@ class CertificateRenewer:
         return self._save_error
 
     async def run(self) -> None:
-        """Renew at 50 to 80 % of each certificate's life, for ever."""
+        """Renew each certificate at 50 to 80% of its lifetime, until cancelled."""
         jitter = self._deps.entropy.uniform(0.0, 1.0)
         while True:
             remaining = (self._next_renewal(jitter) - self._deps.clock.now()) / 1e9
@@ -81,10 +88,10 @@ class CertificateRenewer:
                 await asyncio.sleep(min(remaining, CHECK_INTERVAL))
                 continue
             await self._renew_with_retry(MAX_RETRY_DELAY)
-            await asyncio.sleep(CHECK_INTERVAL)  # by a clock that is far ahead the next one is due at once
+            await asyncio.sleep(CHECK_INTERVAL)  # avoids a busy loop if the clock is far ahead
 
     async def persist_loop(self) -> None:
-        """Write down each new certificate, for ever."""
+        """Persist each new certificate, retrying with backoff, until cancelled."""
         backoff = Backoff(logger)
         while True:
             await self._renewed.wait()
@@ -97,22 +104,26 @@ class CertificateRenewer:
                 await asyncio.sleep(backoff.record_failure("certificate", str(error)))
 
     async def stop(self) -> None:
-        """A last attempt to write it down: the disk may have been mended just now."""
+        """Try once more to persist the certificate, in case the disk has recovered."""
         with suppress(OSError):
             await self._save()
 
     def _next_renewal(self, jitter: float) -> int:
-        """When to renew, ns since the epoch. At once where the certificate's date is still to come: a leader
-        whose clock was ahead made it, and it would live too long. A clock that shows a time before the
-        cluster's is wrong itself, and nothing is made by it."""
+        """Return when to renew, in ns since the epoch.
+
+        A future-dated certificate is renewed at once: the issuer's clock was ahead, so it would be valid for
+        too long. The exception is a local clock earlier than the CA's validity, which is itself wrong.
+        """
         certificate, now = self._identity.certificate, self._deps.clock.now()
         if self._identity.current.ca_not_before <= now < certificate.key_not_before:
             return now
         return renewal_time(certificate, jitter)
 
     async def ensure_role(self) -> None:
-        """Have a certificate of the role that this node has by then, on the disk too: a manager that is found
-        there as a worker after a restart gives up its log. Raises OSError."""
+        """Obtain and persist a certificate for the current role. Raises OSError.
+
+        It must be on disk, because a manager that restarts with a worker certificate discards its Raft log.
+        """
         if self._role() != self._identity.certificate.role:
             await self._renew_with_retry(MAX_ROLE_RETRY_DELAY)
         if self._saved.certificate.role != self._identity.certificate.role:
@@ -125,7 +136,7 @@ class CertificateRenewer:
                 await self.renew()
             except (OSError, TransportError, RemoteError, PkiError) as error:
                 if str(error) != self._renew_error:
-                    logger.warning("the certificate could not be renewed yet: %s", error)
+                    logger.warning("certificate renewal failed, retrying: error=%s", error)
                 self._renew_error = str(error)
             else:
                 self._renew_error = ""
@@ -135,8 +146,11 @@ class CertificateRenewer:
             delay = min(delay * 2, max_delay, max(remaining / 10, MIN_RETRY_CAP))
 
     async def renew(self) -> None:
-        """Get a new certificate, and use it. Raises OSError, WireError, PkiError and RefusedError, also where
-        the leader gives this node another role: it may be behind, or of another history."""
+        """Obtain a new certificate and start using it.
+
+        Raises OSError, TransportError, PkiError or RemoteError. That includes a leader with another role for
+        this node, since it may be stale or from another log epoch.
+        """
         async with self._lock:
             key, csr = make_key_and_csr()
             body = {"node_id": self._identity.node_id, "csr": csr.decode(), "role": self._role()}
@@ -147,7 +161,7 @@ class CertificateRenewer:
             self._renewed.set()
 
     async def _save(self) -> None:
-        """Have the present certificate on the disk. Raises OSError with a sentence."""
+        """Persist the current certificate. Raises OSError with a user-facing message."""
         async with self._lock:
             disk, current = self._deps.disk, self._identity.current
             if current is self._saved:

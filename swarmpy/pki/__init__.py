@@ -1,1 +1,1 @@
-"""The cluster CA, join tokens, node certificates, sealing. Pure but for key generation."""
+"""The cluster CA, join tokens, node certificates and encryption at rest. Pure except for key generation."""

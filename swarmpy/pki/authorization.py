@@ -1,9 +1,7 @@
-"""THE role table: who may call what between nodes, as data.
+"""Role-based authorization of RPC methods, and certificate revocation.
 
-What belongs here: a row for every method of the wire, the judgement of a caller by it, and the set of revoked
-nodes. What does not: serving the methods. A method without a row is refused, whoever calls.
-
-To add a method, add a row; the tests try every row with every kind of credentials.
+Every method needs a `Rule`; a method without one is denied to all callers. The tests check every rule against
+every kind of credential.
 """
 
 from __future__ import annotations
@@ -32,7 +30,9 @@ BAD_REQUEST = "bad_request"
 BUSY = "busy"
 RATE_LIMITED = "rate_limited"
 INTERNAL = "internal"
-"""Reasons of refusals made by the wire itself; programs may act on them (a revoked node stops dialling)."""
+"""Reasons for errors raised by the transport itself. Callers may act on them: a revoked node stops
+dialing.
+"""
 
 ERROR_CODES: Mapping[str, str] = {
     UNAUTHENTICATED: "PermissionDenied",
@@ -46,14 +46,17 @@ ERROR_CODES: Mapping[str, str] = {
     RATE_LIMITED: "Unavailable",
     INTERNAL: "Internal",
 }
-"""Reason to the code of model.errors that users see."""
+"""The model.errors code that users see for each reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A row. `own_node`: a "node_id" in the body must be the caller's own (managers included: nobody speaks
-    for another node). `max_body`, `max_reply`: bytes; for a channel, of one message there and of one back.
-    `anew`: over a connection of its own, since the call asks whether one can be opened."""
+    """The access rule for one RPC method.
+
+    - `own_node`: a "node_id" in the body must be the caller's own, even for managers.
+    - `max_body`, `max_reply`: size limits in bytes; for a channel, per message in each direction.
+    - `new_connection`: use a new connection, because the call tests whether one can be opened.
+    """
 
     method: str
     kind: MethodKind
@@ -66,14 +69,14 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Denial:
-    """Why a caller is turned away: a reason from the list above and a sentence."""
+    """Why a call was denied: a key of `ERROR_CODES` and a user-facing message."""
 
     reason: str
     message: str
 
     @property
     def code(self) -> str:
-        """The code of model.errors."""
+        """The corresponding model.errors code."""
         return ERROR_CODES[self.reason]
 
 
@@ -83,10 +86,10 @@ _NODES = frozenset({WORKER, MANAGER})
 _MANAGERS = frozenset({MANAGER})
 
 _ALL_RULES = (
-    # Bootstrap: the only methods without a certificate.
+    # Bootstrap: the only methods that need no certificate.
     Rule("ca.bundle", "call", _ANYONE, max_body=1 * KIB, max_reply=256 * KIB),
     Rule("join", "call", _UNAUTHENTICATED_ONLY, max_body=8 * KIB, max_reply=256 * KIB),
-    # Every node, for itself.
+    # Any node, on its own behalf.
     Rule("ping", "call", _NODES, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("ca.renew", "call", _NODES, own_node=True, max_body=64 * KIB, max_reply=256 * KIB),
     Rule("cluster.managers", "call", _NODES, max_body=1 * KIB),
@@ -94,12 +97,12 @@ _ALL_RULES = (
     Rule("node.detach", "call", _NODES, own_node=True, max_body=16 * KIB, max_reply=1 * KIB),
     Rule("node.leave", "call", _NODES, own_node=True, max_body=4 * KIB),
     Rule("node.ends", "call", _NODES, own_node=True, max_body=4 * KIB),
-    # Up: a thousand statuses (agent/session.AT_MOST) whose errors have 4,000 bytes each. No more, since the
-    # leader stands still while it decodes a message.
+    # `max_body` fits 1,000 statuses (agent/session.MAX_BATCH_SIZE) with 4,000-byte errors. It is no larger
+    # because decoding a message blocks the leader.
     Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
-    # Managers among themselves.
+    # Managers only.
     Rule("raft", "channel", _MANAGERS, max_body=16 * MIB, max_reply=16 * MIB),
     Rule("control.submit", "call", _MANAGERS, max_body=4 * MIB, max_reply=16 * MIB),
     Rule("control.join_raft", "call", _MANAGERS, own_node=True, max_body=4 * KIB),
@@ -107,42 +110,42 @@ _ALL_RULES = (
     Rule("logs.read", "channel", _MANAGERS, max_body=1 * MIB),
     Rule("net.examine", "call", _MANAGERS, max_body=4 * MIB),
     Rule("net.told", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
-    # The leader dials a new manager's advertised address back, to see that it answers as that node.
+    # The leader dials a new manager's advertised address to verify that it reaches that node.
     Rule("node.probe", "call", _MANAGERS, max_body=1 * KIB, max_reply=1 * KIB, new_connection=True),
 )
 
 RULES: Mapping[str, Rule] = {rule.method: rule for rule in _ALL_RULES}
-"""Method to its row."""
+"""Rules by method name."""
 
 
 def find_rule(method: str, kind: MethodKind) -> Rule | None:
-    """The method's row, if it is served in this way."""
+    """Return the rule for `method`, or None if it has no rule of this `kind`."""
     rule = RULES.get(method)
     return rule if rule is not None and rule.kind == kind else None
 
 
 def authorize(method: str, kind: MethodKind, role: str) -> Denial | None:
-    """Whether a caller in `role` ("none", "worker", "manager") may use the method; None when it may."""
+    """Return a denial unless `role` ("none", "worker" or "manager") may use `method`."""
     rule = find_rule(method, kind)
     if rule is None:
         return Denial(
             UNKNOWN_METHOD,
-            f"this node serves no {kind} {method[:64]!r}: the nodes' versions may differ",
+            f"unknown {kind} method {method[:64]!r}: the nodes may be running different versions",
         )
     if role in rule.roles:
         return None
     if role == NO_ROLE:
         return Denial(
             UNAUTHENTICATED,
-            f"{method} needs a certificate of this cluster: join the cluster first",
+            f"{method} requires a certificate from this cluster: join the cluster first",
         )
     if rule.roles == _UNAUTHENTICATED_ONLY:
-        return Denial(FORBIDDEN, f"{method} is for machines that are not yet nodes of this cluster")
-    return Denial(FORBIDDEN, f"a {role} may not call {method}: it is for managers only")
+        return Denial(FORBIDDEN, f"{method} is only available to hosts that have not joined this cluster")
+    return Denial(FORBIDDEN, f"a {role} may not call {method}: it is restricted to managers")
 
 
 def authorize_body(method: str, node_id: str, body: Mapping[str, Any]) -> Denial | None:
-    """The own-node rule: None, or why this body may not come from `node_id`."""
+    """Enforce `Rule.own_node`: return a denial if `body` names a node other than `node_id`."""
     rule = RULES.get(method)
     if rule is None or not rule.own_node or "node_id" not in body:
         return None
@@ -152,11 +155,11 @@ def authorize_body(method: str, node_id: str, body: Mapping[str, Any]) -> Denial
 
 
 class RevocationList:
-    """The nodes and certificates that are no longer trusted, though their certificates are still in time.
+    """Nodes and unexpired certificates that are no longer trusted.
 
-    A removed node is revoked by id; a demoted manager's or a replaced certificate by its serial (lower-case
-    hex). Every node keeps this set as the cluster's state says; whoever serves consults it at every call and
-    listens to it to cut live channels at once.
+    A removed node is revoked by ID; a demoted manager's or replaced certificate by serial (lower-case hex).
+    The list follows the cluster state. The server checks it on every call, and subscribes to it to close open
+    channels immediately.
     """
 
     def __init__(self, nodes: Iterable[str] = (), serials: Iterable[str] = ()) -> None:
@@ -166,7 +169,7 @@ class RevocationList:
 
     @property
     def nodes(self) -> frozenset[str]:
-        """Revoked node ids."""
+        """Revoked node IDs."""
         return self._nodes
 
     @property
@@ -175,12 +178,12 @@ class RevocationList:
         return self._serials
 
     def subscribe(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` after every change of the set; returns what ends that."""
+        """Call `listener` after every change. Returns an unsubscribe function."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
     def replace(self, nodes: Iterable[str], serials: Iterable[str]) -> None:
-        """Take over the cluster's list."""
+        """Replace the list, and notify the listeners if it changed."""
         updated = (frozenset(nodes), frozenset(serials))
         if updated == (self._nodes, self._serials):
             return
@@ -189,19 +192,19 @@ class RevocationList:
             listener()
 
     def revoke(self, node_id: str = "", serial: str = "") -> None:
-        """Add a node, a certificate, or both."""
+        """Revoke a node, a certificate, or both."""
         self.replace(
             self._nodes | ({node_id} if node_id else set()),
             self._serials | ({serial} if serial else set()),
         )
 
     def check(self, node_id: str, serial: str) -> Denial | None:
-        """None, or why this caller is not trusted any more."""
+        """Return a denial if the node or its certificate is revoked."""
         if node_id and node_id in self._nodes:
             return Denial(
                 REVOKED,
                 f"node {node_id} was removed from this cluster: leave with --force and join again",
             )
         if serial and serial in self._serials:
-            return Denial(REVOKED, f"this certificate of node {node_id} was revoked: renew it or join again")
+            return Denial(REVOKED, f"the certificate of node {node_id} was revoked: renew it or join again")
         return None

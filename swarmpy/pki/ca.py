@@ -1,12 +1,11 @@
 """The cluster's certificate authority.
 
-What belongs here: making the root, signing node certificates, the digest that join tokens pin. What does not:
-deciding who gets a certificate (manager/), keeping the root key at rest (cluster state, sealed), and TLS.
+Certificates follow Docker Swarm's layout: an ECDSA P-256 root with `CN=swarm-ca`, valid for 20 years, and
+leaves with `CN=node ID, OU=swarm-manager|swarm-worker, O=cluster ID`.
 
-The layout of certificates follows Docker Swarm: root ECDSA P-256 `CN=swarm-ca` for 20 years; leaves with
-`CN=node id, OU=swarm-manager|swarm-worker, O=cluster id`. Leaves are valid from the root's beginning on: one
-that a leader makes while its clock is ahead serves as well once that is set right. When they were made stands
-beside that, back-dated by an hour for clocks that disagree.
+A leaf's validity starts with the root's, so one issued while the leader's clock was ahead still works after
+the clock is corrected. The issue time is stored in the PrivateKeyUsagePeriod extension, backdated by an hour
+for clock skew.
 """
 
 from __future__ import annotations
@@ -43,20 +42,20 @@ LeafKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
 
 
 def digest(bundle_pem: bytes) -> bytes:
-    """SHA-256 of the CA bundle's PEM bytes: what a join token pins."""
+    """Return the SHA-256 of a PEM CA bundle, which join tokens pin."""
     return hashlib.sha256(bundle_pem).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateAuthority:
-    """A root certificate with its private key. Its text form must never be logged: `repr` hides the key."""
+    """A root certificate and its private key. The key must never be logged, so `repr` omits it."""
 
     cert_pem: bytes
     key_pem: bytes = field(repr=False)
 
     @classmethod
     def create(cls, now: int) -> CertificateAuthority:
-        """A fresh root, valid from an hour before `now` (ns) for 20 years."""
+        """Create a root that is valid from an hour before `now` (ns) for 20 years."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CA_NAME)])
         cert = _root_builder(name, key.public_key(), now).issuer_name(name)
@@ -70,7 +69,7 @@ class CertificateAuthority:
         )
 
     def digest(self) -> bytes:
-        """SHA-256 of the root's PEM."""
+        """Return the SHA-256 of the root certificate's PEM."""
         return digest(self.cert_pem)
 
     def issue(
@@ -82,14 +81,14 @@ class CertificateAuthority:
         now: int,
         expiry: int = DEFAULT_EXPIRY,
     ) -> bytes:
-        """Sign a node certificate; returns PEM.
+        """Sign a node certificate and return it as PEM.
 
-        Only the request's public key is used: subject, names and extensions are the server's. `now` in
-        ns since the epoch, `expiry` in ns from now. Raises CsrError for the request, PkiError for the rest.
+        Only the CSR's public key is used; the CA sets the subject, names and extensions. `now` is in ns since
+        the epoch, and `expiry` in ns from `now`. Raises CsrError for an invalid CSR, otherwise PkiError.
         """
         public_key = check_csr(csr_pem)
         if role not in OU_BY_ROLE:
-            raise PkiError(f"{role!r} is not a role: nodes are worker or manager")
+            raise PkiError(f"invalid role {role!r}: must be worker or manager")
         if expiry < MIN_EXPIRY:
             raise PkiError("certificates must be valid for at least one hour")
         cert, key = self._load()
@@ -119,14 +118,17 @@ class CertificateAuthority:
             cert = x509.load_pem_x509_certificate(self.cert_pem)
             key = serialization.load_pem_private_key(self.key_pem, None)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-            raise CertificateError(f"the CA's certificate or key cannot be read: {error}") from error
+            raise CertificateError(f"cannot read the CA certificate or key: {error}") from error
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise CertificateError("the CA's key must be ECDSA (P-256 or P-384)")
         return cert, key
 
 
 def check_csr(csr_pem: bytes) -> LeafKey:
-    """The public key of an acceptable request: self-signed, ECDSA P-256/P-384 or Ed25519. Raises CsrError."""
+    """Validate a CSR and return its public key. Raises CsrError.
+
+    The CSR must be self-signed with an ECDSA P-256, ECDSA P-384 or Ed25519 key.
+    """
     if len(csr_pem) > MAX_CSR_BYTES:
         raise CsrError(f"the certificate request is longer than {MAX_CSR_BYTES} bytes")
     try:
@@ -134,12 +136,12 @@ def check_csr(csr_pem: bytes) -> LeafKey:
         valid = csr.is_signature_valid
         public_key = csr.public_key()
     except (ValueError, TypeError, InvalidSignature) as error:
-        raise CsrError(f"the certificate request cannot be read: {error}") from error
-    # cryptography raises its own UnsupportedAlgorithm for odd keys, which is not a ValueError.
+        raise CsrError(f"cannot read the certificate request: {error}") from error
+    # For unusual keys, cryptography raises UnsupportedAlgorithm, which is not a ValueError.
     except Exception as error:
         raise CsrError(f"the certificate request's key is not supported: {error}") from error
     if not valid:
-        raise CsrError("the certificate request's signature is wrong: its sender lacks the private key")
+        raise CsrError("the certificate request's signature does not match its public key")
     if isinstance(public_key, ed25519.Ed25519PublicKey):
         return public_key
     if isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(
@@ -179,7 +181,7 @@ def _leaf_extensions(
 def _root_builder(
     name: x509.Name, public_key: ec.EllipticCurvePublicKey, now: int
 ) -> x509.CertificateBuilder:
-    # Path length 1 leaves room for a new root that this one signs, should the CA ever change.
+    # Path length 1 allows cross-signing a new root for CA rotation.
     return (
         x509.CertificateBuilder()
         .subject_name(name)

@@ -1,12 +1,9 @@
-"""Sealing at rest: AES-256-GCM for journals, snapshots and keys, and the file that holds the data key.
+"""Encryption at rest: AES-256-GCM for journals, snapshots and keys, and the data key file.
 
-What belongs here: sealing and opening bytes; wrapping the data key (DEK) with a key-encryption key (KEK).
-What does not: deciding what is sealed, and reading disks but through the `Store` passed in.
-
-WITHOUT AUTOLOCK THE KEK LIES IN THE SAME FILE AS THE DEK THAT IT WRAPS. Whoever can read the state directory
-can then open everything: sealing protects nothing but copies of single files. With autolock, which this
-version does not offer yet, the KEK is kept by people and given at every start (`unlock`), and a stolen disk
-is worthless. Docker Swarm has the same two modes.
+The data encryption key (DEK) is wrapped with a key encryption key (KEK). WITHOUT AUTOLOCK, THE KEK IS STORED
+IN THE SAME FILE AS THE DEK: anyone who can read the state directory can decrypt everything, and only copies
+of individual files are protected. With autolock, which this version does not offer, the operator supplies the
+KEK at every start (`unlock`), which also protects a stolen disk. Docker Swarm has the same two modes.
 """
 
 from __future__ import annotations
@@ -30,53 +27,53 @@ from swarmpy.pki.errors import EncryptionError, LockedError, UnknownKeyError
 KEY_BYTES = 32
 KEY_FILE = "pki/seal.json"
 OVERHEAD = 1 + 4 + 16 + 12 + 16
-"""Bytes that sealing adds: version, key id, salt, nonce, tag."""
+"""Bytes added by encryption: version, key ID, salt, nonce and tag."""
 
 _VERSION = 1
 _MESSAGES_PER_SALT = 1 << 28
-"""Far below the 2^32 messages after which random 96-bit nonces wear out (NIST SP 800-38D, 8.3)."""
+"""Well below the limit of 2^32 messages per key with random 96-bit nonces (NIST SP 800-38D, 8.3)."""
 _MAX_CACHED_SALTS = 64
 
 Random = Callable[[int], bytes]
 
 
 class KeyStore(Protocol):
-    """The part of ports.Disk that this room needs."""
+    """The subset of `ports.Disk` that this package uses."""
 
     def exists(self, path: str) -> bool:
-        """Whether the file exists."""
+        """Return whether the file exists."""
 
     def read(self, path: str) -> bytes:
-        """The whole file. Raises FileNotFoundError."""
+        """Return the file's content. Raises FileNotFoundError."""
 
     def replace(self, path: str, data: bytes) -> None:
         """Atomically and durably replace the file."""
 
     def mkdir(self, directory: str) -> None:
-        """Create the folder; existing is fine."""
+        """Create the directory if it does not exist."""
 
 
 class Encryptor(Protocol):
-    """What users of a sealer see: real and plain have the same shape."""
+    """Authenticated encryption of data at rest."""
 
     def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
-        """Seal `data`, bound to the context `aad` (what and where it is)."""
+        """Encrypt `data`, binding it to the associated data `aad` (its type and location)."""
 
     def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
-        """The data. Raises SealError."""
+        """Decrypt and verify `encrypted`. Raises EncryptionError."""
 
 
 class AesGcmEncryptor:
-    """AES-256-GCM under keys derived from one or more data keys; seals with the first, opens with any.
+    """AES-256-GCM that encrypts with the first data key and decrypts with any of them.
 
-    Each sealer draws a 128-bit salt and derives its own key from the data key (HKDF-SHA-256), so the limit on
-    random nonces counts per process and not per the cluster's life. Layout: version, key id (4), salt (16),
-    nonce (12), ciphertext and tag.
+    Each instance derives its own key from the data key and a random 128-bit salt (HKDF-SHA-256), so the limit
+    on random nonces applies per process, not over the cluster's lifetime. Layout: version, key ID (4 bytes),
+    salt (16), nonce (12), ciphertext and tag.
     """
 
     def __init__(self, *keys: bytes, random: Random = os.urandom) -> None:
         if not keys or any(len(key) != KEY_BYTES for key in keys):
-            raise EncryptionError(f"a sealer needs data keys of {KEY_BYTES} bytes")
+            raise EncryptionError(f"data keys must be {KEY_BYTES} bytes long, and at least one is required")
         self._keys = {_key_id(key): key for key in keys}
         self._primary_key_id = _key_id(keys[0])
         self._random = random
@@ -85,29 +82,31 @@ class AesGcmEncryptor:
         self._header = b""
 
     def __repr__(self) -> str:
-        return f"Sealer(keys={len(self._keys)})"
+        return f"AesGcmEncryptor(keys={len(self._keys)})"
 
     def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
-        """Seal `data`, bound to `aad`. The result is OVERHEAD bytes longer."""
+        """Encrypt `data`, binding it to `aad`. The result is `OVERHEAD` bytes longer."""
         if self._messages_left == 0:
             self._header = bytes([_VERSION]) + self._primary_key_id + self._random(16)
             self._messages_left = _MESSAGES_PER_SALT
         self._messages_left -= 1
-        header, nonce = self._header, self._random(12)  # one look: another thread may change it meanwhile
+        header, nonce = self._header, self._random(12)  # read once: another thread may replace it
         return header + nonce + self._cipher(header).encrypt(nonce, data, header + aad)
 
     def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
-        """The data. Raises SealError when it is damaged, moved, or sealed by another key."""
+        """Decrypt `encrypted`. Raises EncryptionError if it is corrupt, or `aad` or the key does not
+        match.
+        """
         if len(encrypted) < OVERHEAD or encrypted[0] != _VERSION:
-            raise EncryptionError("the sealed data is damaged: it does not begin as sealed data does")
+            raise EncryptionError("the encrypted data is corrupt: invalid header")
         header, nonce, ciphertext = encrypted[:21], encrypted[21:33], encrypted[33:]
         if header[1:5] not in self._keys:
-            raise UnknownKeyError("the data was sealed with a key that this node does not have")
+            raise UnknownKeyError("the data was encrypted with a key that this node does not have")
         try:
             return self._cipher(header).decrypt(nonce, ciphertext, header + aad)
         except InvalidTag as error:
             raise EncryptionError(
-                "the sealed data does not open: it is damaged, or it was moved from another place"
+                "decryption failed: the data is corrupt or was moved from another location"
             ) from error
 
     def _cipher(self, header: bytes) -> AESGCM:
@@ -122,20 +121,20 @@ class AesGcmEncryptor:
 
 
 class PlaintextEncryptor:
-    """Seals nothing and keeps the same promises of shape: for tests and simulations of what seals.
+    """An `Encryptor` for tests and simulations that does not encrypt.
 
-    It still notices damage and a wrong context, by a plain digest.
+    A checksum still detects corruption and mismatched associated data.
     """
 
     def encrypt(self, data: bytes, aad: bytes = b"") -> bytes:
-        """The data behind a digest of itself and `aad`."""
+        """Prefix `data` with a checksum of `data` and `aad`."""
         return b"\x00" + self._checksum(data, aad) + data
 
     def decrypt(self, encrypted: bytes, aad: bytes = b"") -> bytes:
-        """The data. Raises SealError."""
+        """Verify the checksum and return the data. Raises EncryptionError."""
         data = encrypted[9:]
         if encrypted[:1] != b"\x00" or encrypted[1:9] != self._checksum(data, aad):
-            raise EncryptionError("the plainly sealed data is damaged or was moved from another place")
+            raise EncryptionError("checksum mismatch: the data is corrupt or was moved from another location")
         return data
 
     @staticmethod
@@ -145,7 +144,7 @@ class PlaintextEncryptor:
 
 @dataclass(frozen=True, slots=True)
 class DataKeys:
-    """The node's data keys (newest first), opened. `autolock`: the KEK is not on this disk."""
+    """The node's unwrapped data keys, newest first. With `autolock`, the KEK is not stored on disk."""
 
     keys: tuple[bytes, ...] = field(repr=False)
     kek: bytes = field(repr=False)
@@ -153,16 +152,23 @@ class DataKeys:
 
     @classmethod
     def create(cls, store: KeyStore, kek: bytes | None = None, random: Random = os.urandom) -> DataKeys:
-        """Make and save a data key. With `kek` (32 bytes) autolock is on. Raises SealError if one exists."""
+        """Generate and save a data key. A `kek` (32 bytes) enables autolock.
+
+        Raises EncryptionError if a key already exists.
+        """
         if store.exists(KEY_FILE):
-            raise EncryptionError("this node already has a data key: leave the cluster before a new start")
+            raise EncryptionError(
+                "this node already has a data key: leave the cluster before you init or join again"
+            )
         data_keys = cls((random(KEY_BYTES),), kek or random(KEY_BYTES), kek is not None)
         data_keys.save(store)
         return data_keys
 
     @classmethod
     def load(cls, store: KeyStore, kek: bytes | None = None) -> DataKeys:
-        """Open the key file. Raises LockedError (autolock, no key given) or SealError."""
+        """Load the key file. Raises LockedError if autolock is on and `kek` is missing, or
+        EncryptionError.
+        """
         try:
             data = json.loads(store.read(KEY_FILE))
             autolock = bool(data["autolock"])
@@ -171,19 +177,19 @@ class DataKeys:
         except FileNotFoundError as error:
             raise EncryptionError("this node has no data key: it has not joined a cluster") from error
         except (ValueError, KeyError, TypeError) as error:
-            raise EncryptionError("the data key's file is damaged and cannot be read") from error
+            raise EncryptionError("the data key file is corrupt and cannot be read") from error
         key = stored_kek or kek
         if key is None:
             raise LockedError(
-                "this node is locked: its data is sealed by the cluster's unlock key; "
-                "give it with 'swarm unlock'"
+                "this node is locked: its data is encrypted with the cluster's unlock key; provide the "
+                "key with 'swarm unlock'"
             )
         if not wrapped or len(key) != KEY_BYTES:
-            raise EncryptionError("the data key's file is damaged: it holds no usable key")
+            raise EncryptionError("the data key file is corrupt: it contains no usable key")
         return cls(tuple(_unwrap(key, item, autolock=autolock) for item in wrapped), key, autolock)
 
     def save(self, store: KeyStore) -> None:
-        """Write the key file in one atomic step, so key and wrapping never disagree."""
+        """Write the key file atomically, so that the KEK and the wrapped keys always match."""
         store.mkdir(KEY_FILE.rpartition("/")[0])
         cipher = AESGCM(self.kek)
         data: dict[str, object] = {"version": _VERSION, "autolock": self.autolock, "keys": []}
@@ -197,7 +203,7 @@ class DataKeys:
         store.replace(KEY_FILE, json.dumps(data, indent=1).encode())
 
     def encryptor(self, random: Random = os.urandom) -> AesGcmEncryptor:
-        """A sealer under these keys."""
+        """Return an encryptor that uses these keys."""
         return AesGcmEncryptor(*self.keys, random=random)
 
 
@@ -209,9 +215,9 @@ def _unwrap(kek: bytes, wrapped: bytes, *, autolock: bool) -> bytes:
         return AESGCM(kek).decrypt(wrapped[:12], wrapped[12:], _WRAP_AAD)
     except (InvalidTag, ValueError) as error:
         raise EncryptionError(
-            "the unlock key is not this cluster's current one: ask a manager with 'unlock-key'"
+            "invalid unlock key: run 'unlock-key' on a manager to get the current one"
             if autolock
-            else "the data key's file is damaged: its key does not open"
+            else "the data key file is corrupt: the key cannot be decrypted"
         ) from error
 
 

@@ -1,18 +1,14 @@
-"""Refusals of the trust room.
-
-What belongs here: the exceptions that `pki` raises, each carrying one sentence for the user. What does not:
-codes of the wire protocol (see `rpc`) and anything about sockets.
-"""
+"""Exceptions raised by the `pki` package."""
 
 from __future__ import annotations
 
 
 class PkiError(ValueError):
-    """Base of everything that the trust room refuses. The text is a sentence for the user."""
+    """Base class of PKI errors. The message is user-facing."""
 
 
 class TokenError(PkiError):
-    """A join token or an unlock key that cannot be read, or that is not the cluster's."""
+    """A join token or unlock key is malformed or not valid for this cluster."""
 
 
 class WrongClusterError(TokenError):
@@ -20,20 +16,20 @@ class WrongClusterError(TokenError):
 
 
 class CsrError(PkiError):
-    """A certificate request that this CA does not sign."""
+    """The CA rejected a certificate signing request."""
 
 
 class CertificateError(PkiError):
-    """A certificate that is not a node certificate of the expected cluster, role or time."""
+    """A certificate is invalid, outside its validity period, or for the wrong cluster or role."""
 
 
 class EncryptionError(PkiError):
-    """Sealed data that does not open: wrong key, wrong place, or damaged."""
+    """Decryption failed: wrong key, wrong associated data, or corrupt data."""
 
 
 class LockedError(EncryptionError):
-    """The data key is wrapped by an unlock key that has not been given yet (autolock)."""
+    """The data key is protected by autolock, and no unlock key was given."""
 
 
 class UnknownKeyError(EncryptionError):
-    """Sealed data, whole, under a data key that this node does not have."""
+    """The data was encrypted with a data key that this node does not have."""

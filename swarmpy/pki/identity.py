@@ -1,10 +1,7 @@
-"""A node's own identity: private key, certificate and the CA bundle it trusts.
+"""A node's TLS identity: private key, certificate and trusted CA bundle.
 
-What belongs here: making keys and requests, keeping the identity on disk (sealed), when to renew, and the TLS
-contexts made of it. What does not: sockets, and asking for certificates (node/).
-
-The private key never touches a disk in clear: it is sealed in one file with its certificate, which therefore
-change together, and reaches OpenSSL through memory (memfd), because `load_cert_chain` only reads files.
+The private key is never written to disk in cleartext. It is encrypted in one file with its certificate, so
+both change atomically. It is passed to OpenSSL through a memfd, because `load_cert_chain` only reads files.
 """
 
 from __future__ import annotations
@@ -33,9 +30,9 @@ PeerCheck = Callable[[NodeCertificate], None]
 
 
 def make_key_and_csr() -> tuple[bytes, bytes]:
-    """A fresh ECDSA P-256 key (PKCS#8 PEM, unencrypted) and a request (PEM) signed by it.
+    """Generate an ECDSA P-256 key (unencrypted PKCS#8 PEM) and a CSR (PEM) signed with it.
 
-    The request's subject is empty: the server sets it.
+    The CSR's subject is empty; the CA sets it.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
@@ -50,9 +47,9 @@ def make_key_and_csr() -> tuple[bytes, bytes]:
 
 
 def renewal_time(certificate: NodeCertificate, jitter: float) -> int:
-    """When to renew (ns since the epoch): at 50 to 80 % of the lifetime, by `chance` in [0, 1).
+    """Return when to renew, in ns since the epoch: at 50 to 80% of the lifetime, for `jitter` in [0, 1).
 
-    Spread out so that the nodes of a cluster made at once do not all renew at once.
+    The jitter keeps nodes that joined together from renewing together.
     """
     issued = certificate.key_not_before + BACKDATE
     return issued + int((certificate.not_after - issued) * (0.5 + 0.3 * jitter))
@@ -60,7 +57,7 @@ def renewal_time(certificate: NodeCertificate, jitter: float) -> int:
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """One generation of a node's identity; PEM texts. Replaced as a whole at renewal."""
+    """A node's certificate, key and CA bundle, in PEM. Replaced as a whole on renewal."""
 
     cert_pem: bytes
     key_pem: bytes = field(repr=False)
@@ -68,16 +65,19 @@ class NodeIdentity:
 
     @property
     def certificate(self) -> NodeCertificate:
-        """What the certificate says. Raises CertificateError."""
+        """The parsed certificate. Raises CertificateError."""
         return load_pem(self.cert_pem)
 
     @property
     def ca_not_before(self) -> int:
-        """From when on the cluster's CA is valid, ns since the epoch: no clock that is right shows less."""
+        """Start of the CA's validity, in ns since the epoch. A clock that shows an earlier time is wrong."""
         return to_instant(x509.load_pem_x509_certificate(self.bundle_pem).not_valid_before_utc)
 
     def check(self, now: int) -> NodeCertificate:
-        """The new certificate, if it fits key, bundle and the time `now`. Raises CertificateError."""
+        """Validate a new certificate against the key, the bundle and `now`, and return it.
+
+        Raises CertificateError.
+        """
         certificate = self.certificate
         certificate.check_time(now)
         certificate.check_issue_time(now)
@@ -87,15 +87,15 @@ class NodeIdentity:
             issuers = [*chain, *x509.load_pem_x509_certificates(self.bundle_pem)]
             key_matches = leaf.public_key() == key.public_key()
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-            raise CertificateError(f"the node's identity cannot be read: {error}") from error
+            raise CertificateError(f"cannot read the node's identity: {error}") from error
         if not key_matches:
-            raise CertificateError("the certificate was made for another key than this node's")
+            raise CertificateError("the certificate does not match this node's private key")
         if not any(_is_issued_by(leaf, issuer) for issuer in issuers):
             raise CertificateError("the certificate was not signed by the cluster's CA")
         return certificate
 
     def save(self, store: KeyStore, encryptor: Encryptor) -> None:
-        """Seal and write in one atomic step. Raises OSError."""
+        """Encrypt the identity and write it atomically. Raises OSError."""
         parts = {"cert": self.cert_pem, "key": self.key_pem, "bundle": self.bundle_pem}
         text = json.dumps({name: base64.b64encode(pem).decode() for name, pem in parts.items()})
         store.mkdir(IDENTITY_FILE.rpartition("/")[0])
@@ -103,27 +103,27 @@ class NodeIdentity:
 
     @classmethod
     def load(cls, store: KeyStore, encryptor: Encryptor) -> NodeIdentity:
-        """Read what `save` wrote. Raises FileNotFoundError (never joined) or SealError."""
+        """Load a saved identity. Raises FileNotFoundError if the node never joined, or EncryptionError."""
         try:
             data = encryptor.decrypt(store.read(IDENTITY_FILE), _AAD)
         except LockedError:
             raise
         except EncryptionError as error:
             raise EncryptionError(
-                f"the node's identity in {IDENTITY_FILE} cannot be trusted ({error}): leave with --force and "
-                "join again"
+                f"cannot decrypt the node's identity in {IDENTITY_FILE} ({error}): leave with --force "
+                "and join again"
             ) from error
         try:
             parts = {name: base64.b64decode(pem) for name, pem in json.loads(data).items()}
             return cls(parts["cert"], parts["key"], parts["bundle"])
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise EncryptionError("the node's identity file holds something else") from error
+            raise EncryptionError("the node's identity file has an invalid format") from error
 
 
 class IdentityHolder:
-    """The live identity: what the wire asks for contexts; swapped at renewal under running connections.
+    """The current identity and its TLS contexts. A renewal swaps them without affecting open connections.
 
-    The same context object is returned until the next swap, so that connections can be pooled by it.
+    The same context objects are returned until the next swap, so they can key a connection pool.
     """
 
     def __init__(self, initial: NodeIdentity) -> None:
@@ -138,50 +138,51 @@ class IdentityHolder:
 
     @property
     def current(self) -> NodeIdentity:
-        """The present generation."""
+        """The current identity."""
         return self._current
 
     @property
     def certificate(self) -> NodeCertificate:
-        """What the present certificate says."""
+        """The current certificate, parsed."""
         return self._certificate
 
     @property
     def node_id(self) -> str:
-        """This node's id."""
+        """This node's ID."""
         return self._certificate.node_id
 
     @property
     def cluster_id(self) -> str:
-        """This node's cluster."""
+        """The ID of this node's cluster."""
         return self._certificate.cluster_id
 
     def swap(self, renewed: NodeIdentity) -> None:
-        """Use a renewed identity for new connections. Raises CertificateError when it is another node's."""
+        """Use `renewed` for new connections. Raises CertificateError if it belongs to another node."""
         certificate = renewed.certificate
         if (certificate.node_id, certificate.cluster_id) != (self.node_id, self.cluster_id):
             raise CertificateError(
-                f"the renewed certificate is node {certificate.node_id}'s of cluster "
-                f"{certificate.cluster_id}, not this node's"
+                f"the renewed certificate is for node {certificate.node_id} of cluster "
+                f"{certificate.cluster_id}, not for this node"
             )
         self._activate(renewed)
 
     def server_context(self) -> ssl.SSLContext:
-        """For connections that are accepted from now on."""
+        """Return the TLS context for new inbound connections."""
         return self._server
 
     def client_context(self) -> ssl.SSLContext:
-        """For connections that are dialled from now on."""
+        """Return the TLS context for new outbound connections."""
         return self._client
 
 
 def server_context(identity: NodeIdentity) -> ssl.SSLContext:
-    """TLS 1.3 server: shows our certificate, asks for the caller's, accepts callers without one (bootstrap).
+    """Create a TLS 1.3 server context. Client certificates are optional, to allow bootstrap calls.
 
-    A certificate that is shown must chain to the cluster's CA and be in time, or the handshake fails.
+    The handshake fails if a presented certificate is outside its validity period or does not chain to the
+    cluster's CA.
     """
     context = _base_context(ssl.PROTOCOL_TLS_SERVER)
-    # No resumption: every connection proves its certificate anew.
+    # Disable session resumption, so that every connection verifies the certificate.
     context.num_tickets = 0
     context.verify_mode = ssl.CERT_OPTIONAL
     _load_ca_bundle(context, identity.bundle_pem)
@@ -190,10 +191,10 @@ def server_context(identity: NodeIdentity) -> ssl.SSLContext:
 
 
 def client_context(identity: NodeIdentity) -> ssl.SSLContext:
-    """TLS 1.3 client showing our certificate; the server must be a manager of our cluster.
+    """Create a TLS 1.3 client context that presents our certificate and requires a manager of our cluster.
 
-    Who the server is, is checked inside the handshake, before a byte of ours is sent: nodes are known by
-    cluster, role and id, not by host names.
+    Nodes are identified by cluster, role and ID, not by hostname. The server is verified during the
+    handshake, before any application data is sent.
     """
     cluster_id = identity.certificate.cluster_id
 
@@ -207,7 +208,7 @@ def client_context(identity: NodeIdentity) -> ssl.SSLContext:
 
 
 def bootstrap_context(bundle_pem: bytes, check: PeerCheck = NodeCertificate.check_manager) -> ssl.SSLContext:
-    """TLS 1.3 client without a certificate; the server must be a manager under this CA bundle."""
+    """Create a TLS 1.3 client context without a certificate. The server must be a manager under this CA."""
     context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
@@ -217,7 +218,9 @@ def bootstrap_context(bundle_pem: bytes, check: PeerCheck = NodeCertificate.chec
 
 
 def unverified_context() -> ssl.SSLContext:
-    """TLS 1.3 client that trusts anybody: only to fetch a CA bundle whose digest a join token pins."""
+    """Create a TLS 1.3 client context without verification. Only for fetching a CA bundle pinned by a
+    token.
+    """
     context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -225,8 +228,11 @@ def unverified_context() -> ssl.SSLContext:
 
 
 def _base_context(protocol: int) -> ssl.SSLContext:
-    """TLS 1.3 with keys agreed on by P-256: a third of the work that X25519, OpenSSL's first choice, is, and
-    a manager's loop does it for each connection. Older nodes prefer that one, and know both."""
+    """Create a TLS 1.3 context that uses P-256 for key exchange.
+
+    That costs a third as much as OpenSSL's default, X25519, and runs on the manager's event loop for every
+    connection. Older nodes prefer X25519 but support both.
+    """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_ecdh_curve("prime256v1")
@@ -251,7 +257,7 @@ def _load_ca_bundle(context: ssl.SSLContext, bundle_pem: bytes) -> None:
     try:
         context.load_verify_locations(cadata=bundle_pem.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
-        raise CertificateError(f"the CA bundle cannot be read: {error}") from error
+        raise CertificateError(f"cannot read the CA bundle: {error}") from error
 
 
 def _load_key(context: ssl.SSLContext, identity: NodeIdentity) -> None:
@@ -262,7 +268,7 @@ def _load_key(context: ssl.SSLContext, identity: NodeIdentity) -> None:
             text = text[os.write(fd, text) :]
         context.load_cert_chain(f"/proc/self/fd/{fd}")
     except ssl.SSLError as error:
-        raise CertificateError(f"the node's key and certificate cannot be used together: {error}") from error
+        raise CertificateError(f"cannot load the node's key and certificate: {error}") from error
     finally:
         os.close(fd)
 

@@ -1,9 +1,8 @@
-"""The key with which nodes seal their questions to each other ("do you live?").
+"""The key that authenticates liveness probes between nodes.
 
-It is derived from the CA's key, so that nothing more is kept, and given to each node in its session. Every
-node holds it: it keeps strangers from pretending that a dead node lives, or a living one is dead. A node can
-so pretend for another; it could refuse its own work as well. What does not belong here: the frames
-(adapters/prober).
+It is derived from the CA key, so nothing extra is stored, and sent to each node in its session. It keeps
+outsiders from making a dead node appear alive or a live one dead. All nodes share it, so one node can
+impersonate another in probes; such a node could equally refuse its own tasks.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ KEY_BYTES = 32
 
 
 def derive_probe_key(root_key: str) -> bytes:
-    """The cluster's key, of the PEM of its CA's key; b"" where there is none."""
+    """Derive the probe key from the CA key (PEM). Returns b"" if `root_key` is empty."""
     if not root_key:
         return b""
-    # A digest of a secret with more entropy than the digest has: nothing of the secret can be found from it.
+    # The CA key is a high-entropy secret, so its hash reveals nothing about it.
     return hashlib.blake2b(root_key.encode(), digest_size=KEY_BYTES, person=b"swarmpy probes").digest()

@@ -1,8 +1,7 @@
-"""How many calls without a certificate are served: token buckets per source and in total.
+"""Token-bucket rate limiting of unauthenticated calls, per source and in total.
 
-What belongs here: the judgement, pure in the time it is told. What does not: clocks, whom it applies to and
-the refusal (adapters/wire). A join costs a signature and a committed entry: without a bound anybody who can
-reach the port could keep the leader busy with it.
+A join costs a signature and a Raft commit, so without a limit any client that can reach the port could
+overload the leader. The caller supplies the time.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """`burst` calls at once, and `per_second` in the long run."""
+    """A rate limit: `burst` calls at once, and `per_second` sustained."""
 
     burst: float
     per_second: float
@@ -21,27 +20,27 @@ class Rate:
 
 @dataclass(slots=True)
 class _TokenBucket:
-    """`level` tokens were left at `at`."""
+    """A bucket that held `tokens` at time `updated_at`."""
 
     tokens: float
     updated_at: float
 
     def refill(self, rate: Rate, now: float) -> None:
-        """Add what has flowed in since; time that seems to go back adds nothing."""
+        """Add the tokens accrued since the last update. Adds none if the clock went backwards."""
         self.tokens = min(rate.burst, self.tokens + max(0.0, now - self.updated_at) * rate.per_second)
         self.updated_at = now
 
     def wait_time(self, rate: Rate) -> float:
-        """Seconds until a call can be paid for."""
-        # The smallest shortfall is rounding: without the slack a caller who waits as told would wait twice.
+        """Return the seconds until a token is available."""
+        # Tolerate rounding error, or a caller that waits for the returned time would have to wait again.
         return 0.0 if self.tokens > 1 - 1e-9 else (1 - self.tokens) / rate.per_second
 
 
 class RateLimiter:
-    """Bounds calls per source and in total. A refused call costs nothing, so who waits as told gets through.
+    """Limits calls per source and in total.
 
-    A source that is over its own bound takes nothing from the total, so it cannot keep the others out. At
-    most `sources` are remembered; when there are more, those that have been quiet longest are forgotten.
+    A rejected call consumes no tokens, so a caller that waits for the returned time succeeds, and a source
+    over its own limit cannot starve the others. At most `sources` are tracked, with LRU eviction.
     """
 
     def __init__(self, per_source: Rate, total: Rate, sources: int = 4096) -> None:
@@ -50,13 +49,13 @@ class RateLimiter:
         self._buckets: dict[str, _TokenBucket] = {}
 
     def __len__(self) -> int:
-        """Sources remembered."""
+        """Return the number of tracked sources."""
         return len(self._buckets)
 
     def admit(self, source: str, now: float) -> float:
-        """0.0 and the call is paid for, or how many seconds from `now` it is worth trying again."""
+        """Consume a token and return 0.0, or return the seconds to wait before retrying."""
         bucket = self._buckets.pop(source, None) or _TokenBucket(self._per_source.burst, now)
-        self._buckets[source] = bucket  # at the end: the order of the dict is that of the last call
+        self._buckets[source] = bucket  # reinserted last, so that the dict is in LRU order
         if len(self._buckets) > self._max_sources:
             del self._buckets[next(iter(self._buckets))]
         bucket.refill(self._per_source, now)
@@ -69,7 +68,9 @@ class RateLimiter:
 
 
 def source_key(host: str) -> str:
-    """What counts as one source: an IPv4 address, or an IPv6 address's /64, which one machine may own."""
+    """Return the rate limit key: an IPv4 address, or the /64 of an IPv6 address, since one host may own it
+    all.
+    """
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

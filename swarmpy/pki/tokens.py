@@ -1,11 +1,12 @@
-"""Join tokens and unlock keys: the two texts that people copy between machines.
+"""Join tokens and unlock keys.
 
-What belongs here: making, reading and comparing them. What does not: where they are stored. Docker shows the
-join tokens again (`swarm join-token`), so the cluster's state must keep them in clear; that state is sealed
-at rest (see `seal`) and its tokens must be left out of every log and diff.
+`swarm join-token` must be able to show the tokens again, so the cluster state stores them unhashed. That
+state is encrypted at rest, and tokens must be kept out of all logs and diffs.
 
-Formats as in Docker Swarm: `SWMTKN-1-<SHA-256 of the CA bundle, base 36, 50 digits>-<16 random bytes,
-base 36, 25 digits>` and `SWMKEY-1-<32 random bytes, base 64 without padding>`.
+The formats are Docker Swarm's:
+
+    SWMTKN-1-<SHA-256 of the CA bundle, 50 base-36 digits>-<16 random bytes, 25 base-36 digits>
+    SWMKEY-1-<32 random bytes, unpadded base64>
 """
 
 from __future__ import annotations
@@ -33,33 +34,33 @@ Random = Callable[[int], bytes]
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """What a join token says: the CA's digest (32 bytes) and the role's secret (16 bytes)."""
+    """A parsed join token: the CA digest (32 bytes) and the role's secret (16 bytes)."""
 
     digest: bytes
     secret: bytes = field(repr=False)
 
     def text(self) -> str:
-        """The token as people copy it."""
+        """Return the token in its SWMTKN format."""
         return f"SWMTKN-1-{_base36(self.digest, _DIGEST_DIGITS)}-{_base36(self.secret, _SECRET_DIGITS)}"
 
     def check_digest(self, digest: bytes) -> None:
-        """Raises WrongClusterError unless the token pins this CA digest."""
+        """Raise WrongClusterError unless the token pins this CA digest."""
         if not hmac.compare_digest(self.digest, digest):
             raise WrongClusterError(
                 "the join token belongs to another cluster: its CA digest does not match the CA at "
-                "this address; check the address, or ask a manager for the token with 'join-token'"
+                "this address; check the address, or run 'join-token' on a manager to get the token"
             )
 
 
 def make_token(ca_digest: bytes, random: Random = os.urandom) -> str:
-    """A fresh join token for the CA with this digest (see `ca.digest`)."""
+    """Generate a join token for the CA with this digest (see `ca.digest`)."""
     if len(ca_digest) != DIGEST_BYTES:
-        raise TokenError(f"a CA digest has {DIGEST_BYTES} bytes, not {len(ca_digest)}")
+        raise TokenError(f"a CA digest must be {DIGEST_BYTES} bytes, got {len(ca_digest)}")
     return JoinToken(ca_digest, random(SECRET_BYTES)).text()
 
 
 def parse_token(text: str) -> JoinToken:
-    """Read a token. Raises TokenError; the message never repeats the text, which may be a secret."""
+    """Parse a join token. Raises TokenError, whose message omits `text` because it may be a secret."""
     match = _TOKEN.fullmatch(text)
     if match is None:
         raise TokenError(
@@ -73,10 +74,10 @@ def parse_token(text: str) -> JoinToken:
 
 
 def role_of_token(text: str, tokens: Mapping[str, str]) -> str:
-    """The role that a presented token grants, among the cluster's `tokens` (role to token text).
+    """Return the role that the token `text` grants. `tokens` maps each role to its current token.
 
-    All tokens are compared, in constant time. Raises TokenError (malformed, or its secret is not current)
-    or WrongClusterError.
+    All tokens are compared, in constant time. Raises TokenError if the token is malformed or not current, or
+    WrongClusterError.
     """
     presented = parse_token(text)
     granted = ""
@@ -91,24 +92,24 @@ def role_of_token(text: str, tokens: Mapping[str, str]) -> str:
         return granted
     if not same_cluster:
         raise WrongClusterError(
-            "the join token belongs to another cluster: check the address, or ask a manager of this "
-            "cluster for the token with 'join-token'"
+            "the join token belongs to another cluster: check the address, or run 'join-token' on a "
+            "manager of this cluster to get the token"
         )
     raise TokenError(
-        "a valid join token is necessary to join this cluster: this one's secret is not current, "
-        "perhaps it was rotated; ask a manager for the token with 'join-token'"
+        "a valid join token is necessary to join this cluster: this token is not current and may have "
+        "been rotated; run 'join-token' on a manager to get the current one"
     )
 
 
 def make_unlock_key(random: Random = os.urandom) -> str:
-    """A fresh unlock key (32 random bytes) as text."""
+    """Generate an unlock key from 32 random bytes."""
     return unlock_key_text(random(KEK_BYTES))
 
 
 def unlock_key_text(key: bytes) -> str:
-    """The text form of an unlock key."""
+    """Return an unlock key in its SWMKEY format."""
     if len(key) != KEK_BYTES:
-        raise TokenError(f"an unlock key has {KEK_BYTES} bytes, not {len(key)}")
+        raise TokenError(f"an unlock key must be {KEK_BYTES} bytes, got {len(key)}")
     return "SWMKEY-1-" + base64.b64encode(key).decode("ascii").rstrip("=")
 
 

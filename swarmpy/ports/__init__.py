@@ -1,12 +1,11 @@
-"""The protocols through which shells see the outside world.
+"""Ports: the interfaces to time, randomness, disk, RPC, Raft, the Engine and the kernel's networking.
 
-What belongs here: the shape of every outside thing (time, entropy, disk, wire, log, engine, …) and the small
-value types that cross it. What does not: any implementation; those are in adapters/ (real) and sim/
-(simulated), and one contract suite per port holds both to the same behaviour.
+The real implementations are in adapters/ and the simulated ones in sim/. A contract test suite per port holds
+both to the same behavior.
 
-Shells use asyncio freely: the simulator runs them on an event loop with virtual time, so `asyncio.sleep`,
-timeouts and `loop.time()` are simulated there. What a shell must not do is read the wall clock, draw random
-numbers, touch files, open sockets or start threads except through a port.
+Code that uses ports may use asyncio freely: the simulator's event loop has virtual time, which covers
+`asyncio.sleep`, timeouts and `loop.time()`. It must go through a port to read the wall clock, generate random
+numbers, access files, open sockets or start threads.
 """
 
 from __future__ import annotations

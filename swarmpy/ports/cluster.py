@@ -1,4 +1,4 @@
-"""The cluster and this node, as the API sees them. See the package's charter."""
+"""The API server's interfaces to the control plane and the local node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarmpy.state.snapshot import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class ManagersView:
-    """Who leads, and which managers (node ids) the leader heard from lately."""
+    """The leader, and the node IDs of the managers that it recently had contact with."""
 
     leader: str | None
     reachable: frozenset[str]
@@ -24,8 +24,10 @@ class ManagersView:
 
 @dataclass(frozen=True, slots=True)
 class TaskLogFrame:
-    """A piece of a task's output, or (with `problem`) a sentence saying what is missing from the stream.
-    `time` is set when asked for, and for whoever follows."""
+    """A chunk of a task's output or, if `problem` is set, a notice of missing output.
+
+    `time` is set if timestamps were requested or the logs are being followed.
+    """
 
     task_id: str
     node_id: str
@@ -35,13 +37,12 @@ class TaskLogFrame:
     time: str = ""
     problem: str = ""
     node_unreachable: bool = False
-    """With a `problem`: whether there may be more, once the node is back."""
+    """With `problem`: whether more output may follow once the node is reachable again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """What came of examining networks: their ids, ids of the nodes that reported and of those that did not,
-    how many ways between nodes were tried, and the findings."""
+    """The result of network diagnostics. Networks and nodes are given by ID."""
 
     networks: tuple[str, ...]
     reported: tuple[str, ...]
@@ -51,52 +52,56 @@ class Diagnosis:
 
     @property
     def healthy(self) -> bool:
-        """Whether nothing is wrong."""
+        """Whether no finding is a problem."""
         return all(finding.kind != "problem" for finding in self.findings)
 
 
 class ControlPlane(Protocol):
-    """The control plane, on any manager: follower or leader makes no difference to the caller.
+    """The control plane, which behaves the same on the leader and on followers.
 
-    Everything raises model.errors.Refusal; Unavailable where there is no leader or no quorum in time.
+    All methods raise `ClusterError`: `Unavailable` if there is no leader or quorum before the timeout.
     """
 
     async def read_state(self) -> ClusterState:
-        """A linearizable read: the world at or after every write acknowledged before the call."""
+        """Return the cluster state. Linearizable: it includes every write acknowledged before the call."""
 
     async def submit(self, command: AnyCommand) -> Result:
-        """Have the leader admit and commit a command; returns once it is applied on this manager too."""
+        """Submit a command to the leader, and return once it is committed and applied on this manager."""
 
     async def managers(self) -> ManagersView:
-        """Leader and reachability."""
+        """Return the leader and the reachable managers."""
 
     async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
-        """Both, asked at once."""
+        """Combine `read_state` and `managers` in one request."""
 
     async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
-        """This manager's world as soon as its version is larger than `since` (not linearizable)."""
+        """Return this manager's cluster state once its version exceeds `since`. Not linearizable."""
 
     def watch(self, watcher: Callable[[ClusterState, ClusterState], None]) -> Callable[[], None]:
-        """Call `watcher` with (old, new) at each step of this manager's world, which is one entry of the log
-        or one snapshot; returns what ends that. It must neither raise nor take long."""
+        """Call `watcher(old, new)` for each Raft log entry or snapshot that this manager applies.
+
+        Returns an unsubscribe function. `watcher` must not raise or block.
+        """
 
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Merged output of tasks (full ids) from their nodes. With query.follow it goes on until closed."""
+        """Stream the merged logs of `tasks` (full IDs). With `query.follow`, continues until closed."""
 
     def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
-        """Why tasks run where they run or do not: see plan/explain."""
+        """Explain why tasks are or are not scheduled; see plan/explain."""
 
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
-        """Have the nodes look at these networks (full ids; all where none is named), mend and try them."""
+        """Inspect, repair and probe `networks` (full IDs; all if empty) on the nodes."""
 
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
-        """How far each node follows a network, by node id."""
+        """Return each node's progress in applying the network's table, by node ID."""
 
 
 @dataclass(frozen=True, slots=True)
 class InitRequest:
-    """POST /swarm/init, decoded. `spec` is the SwarmSpec's JSON text. Addresses are IP, interface or
-    IP:PORT, "" for the default."""
+    """A decoded POST /swarm/init.
+
+    `spec` is the SwarmSpec as JSON. Each address is an IP, an interface or IP:PORT; "" selects the default.
+    """
 
     listen_address: str = "0.0.0.0:2377"
     advertise_address: str = ""
@@ -112,7 +117,7 @@ class InitRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
-    """POST /swarm/join, decoded. Only the first remote address is used, as in Docker."""
+    """A decoded POST /swarm/join. `remote_addresses` are tried in order."""
 
     remote_addresses: tuple[str, ...]
     token: str
@@ -124,7 +129,7 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """What this node is at the moment. `state`: inactive, pending, active, error or locked."""
+    """This node's current status. `state` is inactive, pending, active, error or locked."""
 
     state: str = "inactive"
     node_id: str = ""
@@ -132,16 +137,18 @@ class NodeView:
     is_manager: bool = False
     error: str = ""
     managers: tuple[tuple[str, str], ...] = ()
-    """(node id, HOST:PORT) of the managers this node knows."""
+    """(node ID, HOST:PORT) of each known manager."""
     cluster_id: str = ""
     certificate_validity: tuple[int, int] | None = None
-    """When the node's certificate begins and ends, in ns since the epoch."""
+    """Start and end of the node certificate's validity, in ns since the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
 class AttachRequest:
-    """A container of this node that wants places in networks, which are named by id or name. `guest_id` is
-    drawn by the caller, and the same for all of a container's places."""
+    """A request to attach a local standalone container to networks, referenced by ID or name.
+
+    The caller generates `standalone_id` and uses it for all of the container's attachments.
+    """
 
     standalone_id: str
     networks: tuple[Attachment, ...]
@@ -151,32 +158,36 @@ class AttachRequest:
 
 
 class LocalNode(Protocol):
-    """This node's membership. Everything raises model.errors.Refusal."""
+    """This node's cluster membership. All methods raise `ClusterError`."""
 
     def view(self) -> NodeView:
-        """The present state."""
+        """Return the node's current status."""
 
     @property
     def control(self) -> ControlPlane | None:
-        """The control plane; None on a node that is not an active manager."""
+        """The control plane, or None if this node is not an active manager."""
 
     async def init(self, request: InitRequest) -> str:
-        """Begin a cluster; returns the node id."""
+        """Create a cluster and return this node's ID."""
 
     async def join(self, request: JoinRequest) -> None:
-        """Join a cluster; returns once the node is a member (up to 20 s, then goes on by itself)."""
+        """Join a cluster and wait until the node is a member. After 20 s, the join continues in the
+        background.
+        """
 
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
-        """Have the leader give the container its places, and this node and its Engine know the networks; what
-        they are here, by id, is the second part of the answer. The places are kept without a container until
-        `arrived` is called."""
+        """Allocate the container's attachments on the leader and set up the networks on this node and its
+        Engine.
+
+        Returns the container's record and the local networks by ID. The attachments are held without a
+        container until `finish_attach` is called.
+        """
 
     def finish_attach(self, standalone_id: str) -> None:
-        """The container of an `attach` that was granted is made, or will not be."""
+        """Signal that the container of a successful `attach` has been created, or never will be."""
 
     async def detach(self, standalone_id: str, networks: tuple[str, ...] = ()) -> None:
-        """The container gives up its places in these networks (full ids), () in all; unknown ones are
-        fine."""
+        """Detach the container from `networks` (full IDs; all if empty). Unknown networks are ignored."""
 
     async def leave(self, *, force: bool = False) -> None:
-        """Leave the cluster: tasks are stopped and removed, the state is wiped."""
+        """Leave the cluster: stop and remove all tasks, and wipe the local state."""

@@ -1,4 +1,4 @@
-"""The local container engine. See the package's charter."""
+"""The interface to the local Docker Engine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarmpy.ports.system import Instant
 
 
 class EngineError(Exception):
-    """The Engine refused or failed; the text is for the user. `missing`: the thing does not exist."""
+    """An Engine request failed. The message is user-facing; `missing` means the object does not exist."""
 
     def __init__(self, message: str, *, missing: bool = False, conflict: bool = False) -> None:
         super().__init__(message)
@@ -19,20 +19,23 @@ class EngineError(Exception):
 
 
 class NameConflictError(EngineError):
-    """A container of that name exists, or is being made."""
+    """A container with that name exists or is being created."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, conflict=True)
 
 
 class EngineUnavailableError(EngineError):
-    """The Engine does not answer at all."""
+    """The Engine is not responding."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObservedContainer:
-    """A container as the Engine reports it. `state` is Docker's word: created, running, paused,
-    restarting, removing, exited, dead. `health` is "", starting, healthy or unhealthy; "" unless it runs."""
+    """A container as reported by the Engine.
+
+    `state` is created, running, paused, restarting, removing, exited or dead. `health` is starting, healthy,
+    unhealthy or "", and always "" unless the container is running.
+    """
 
     id: str
     name: str
@@ -49,18 +52,20 @@ class ObservedContainer:
     ports: tuple[tuple[str, int, int], ...] = ()
     """Published host ports: (protocol, target port, host port)."""
     sandbox: str = ""
-    """Path of its network namespace while it runs."""
+    """Path of the container's network namespace while it is running."""
     networks: tuple[tuple[str, str], ...] = ()
-    """(network's name, the Engine's endpoint id while it runs) of each network that it is connected to."""
+    """(network name, endpoint ID) for each connected network. The ID is set only while running."""
     options: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    """The driver's options of each of these networks that has some, by the network's name."""
+    """Driver options by network name, for the networks that have any."""
     hostname: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class EngineEvent:
-    """Something happened to a container: create, start, die, health_status, destroy, oom, … `labels` holds
-    the container's labels, and may hold more."""
+    """A container event, such as create, start, die, health_status, destroy or oom.
+
+    `labels` contains the container's labels and possibly other attributes.
+    """
 
     action: str
     container_id: str
@@ -69,7 +74,7 @@ class EngineEvent:
 
 @dataclass(frozen=True, slots=True)
 class LogFrame:
-    """A piece of a container's output. `stream` is stdout or stderr; `time` is set when asked for."""
+    """A chunk of a container's output. `stream` is stdout or stderr; `time` is set if requested."""
 
     stream: str
     data: bytes
@@ -78,7 +83,7 @@ class LogFrame:
 
 @dataclass(frozen=True, slots=True)
 class LogQuery:
-    """What part of a container's output is wanted. `tail` -1 is all; `since` in ns, 0 is from start."""
+    """Options of a log request. `tail` -1 means all lines; `since` is in ns, and 0 means from the start."""
 
     stdout: bool = True
     stderr: bool = True
@@ -92,68 +97,86 @@ class Engine(Protocol):
     """The local container engine."""
 
     async def info(self) -> Mapping[str, Any]:
-        """Docker's GET /info, as is. Raises EngineGoneError."""
+        """Return the response to GET /info. Raises EngineUnavailableError."""
 
     async def version(self) -> Mapping[str, Any]:
-        """Docker's GET /version, as is."""
+        """Return the response to GET /version."""
 
     async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
-        """All containers, running or not, that carry every label (`k` or `k=v`). Of one that never ran only
-        id, name, labels, state and networks are told: to ask for more would wait for a start that hangs."""
+        """List all containers, running or not, that have every label (`k` or `k=v`).
+
+        A container that never ran has only `id`, `name`, `labels`, `state` and `networks`, because inspecting
+        it would block on a hung start.
+        """
 
     async def inspect(self, container_id: str) -> ObservedContainer:
-        """One container, by its id or name. Raises EngineError(missing=True)."""
+        """Inspect a container by ID or name. Raises EngineError(missing=True)."""
 
     async def has_image(self, image: str) -> bool:
-        """Whether the reference resolves locally."""
+        """Return whether the image is available locally."""
 
     async def pull(self, image: str, auth: str = "") -> None:
-        """Pull; `auth` is X-Registry-Auth content ("" for none). Raises EngineError with the registry's
-        sentence, the image named in it. A cancelled pull ends at the Engine too."""
+        """Pull an image. `auth` is the X-Registry-Auth value, or "".
+
+        Raises EngineError with the registry's message and the image name. Cancellation also aborts the pull
+        in the Engine.
+        """
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
-        """Docker's POST /containers/create with this body; returns the id.
-        Raises NameTakenError."""
+        """Create a container with `config` as the request body and return its ID. Raises
+        NameConflictError.
+        """
 
     async def ensure_network(
         self, name: str, network_id: str, config: Mapping[str, Any] | None = None
     ) -> None:
-        """Have a local network of that name, of our driver unless `config` says otherwise, with the label
-        `io.swarmpy.network=ID`; one of ours with another id, whose network is gone, gives way to it. Raises
-        EngineError where the name is taken: by a network of the Engine's own, or by one in use."""
+        """Ensure that a local network `name` exists with the label `io.swarmpy.network=ID`.
+
+        It uses swarmpy's driver unless `config` overrides that. A stale swarmpy network with another ID is
+        replaced. Raises EngineError if the name belongs to a network that is not swarmpy's or is in use.
+        """
 
     async def networks(self) -> Mapping[str, str]:
-        """The Engine's networks of ours: cluster-wide network id by name."""
+        """Return the Engine's swarmpy networks as a map from name to cluster network ID."""
 
     async def remove_network(self, name: str) -> None:
-        """Remove one of them; missing is fine. Raises EngineError while containers are connected to it."""
+        """Remove a swarmpy network if it exists. Raises EngineError while containers are connected to it."""
 
     async def connect(
         self, container_id: str, network: str, options: Mapping[str, str], aliases: tuple[str, ...] = ()
     ) -> None:
-        """Connect a container that does not run yet to one more network, with these driver options."""
+        """Connect a container that has not started to an additional network, with driver `options`."""
 
     async def disconnect(self, container_id: str, network: str) -> None:
-        """Disconnect a container, running or not, by force; one that is not connected, or gone, is fine."""
+        """Force-disconnect a container, running or not. A missing or unconnected container is ignored."""
 
     async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
-        """All containers, running or not, that are connected to a network of ours and carry no such label.
-        One that the Engine cannot inspect comes as it was seen last, else without options and namespace."""
+        """List all containers, running or not, that are on a swarmpy network and lack the label `without`.
+
+        One that the Engine cannot inspect is returned as last seen, or else without options and namespace.
+        """
 
     async def start(self, container_id: str) -> None:
-        """Start it; started already is fine. Raises EngineError(missing=True), or with the Engine's sentence
-        where it cannot run; that is then its `error` too."""
+        """Start a container unless it is already running.
+
+        Raises EngineError(missing=True), or EngineError with the Engine's message if it cannot run. That
+        message also becomes the container's `error`.
+        """
 
     async def stop(self, container_id: str, grace_seconds: float) -> None:
-        """Stop signal, then SIGKILL after the grace period; stopped already is fine. Returns when it has
-        stopped. Raises EngineError(missing=True)."""
+        """Stop a container and wait for it to exit, sending SIGKILL after `grace_seconds`.
+
+        Does nothing if it is already stopped. Raises EngineError(missing=True).
+        """
 
     async def remove(self, container_id: str) -> None:
-        """Remove by force, with its anonymous volumes; missing is fine."""
+        """Force-remove a container and its anonymous volumes, if it exists."""
 
     def events(self) -> AsyncIterator[EngineEvent]:
-        """Container events from now on; ends or raises EngineGoneError when the Engine goes."""
+        """Stream new container events. Ends or raises EngineUnavailableError if the Engine stops."""
 
     def logs(self, container_id: str, query: LogQuery) -> AsyncIterator[LogFrame]:
-        """Output frames, one for each line. With `follow`, ends when the container stops. Raises
-        EngineError(missing=True), or EngineGoneError when the Engine goes."""
+        """Stream a container's output, one frame per line. With `follow`, ends when the container stops.
+
+        Raises EngineError(missing=True), or EngineUnavailableError if the Engine stops.
+        """

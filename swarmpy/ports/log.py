@@ -1,4 +1,4 @@
-"""The replicated log and the state machine that it drives. See the package's charter."""
+"""The interfaces of the Raft log and its state machine."""
 
 from __future__ import annotations
 
@@ -8,27 +8,38 @@ from enum import Enum
 from typing import Any, Protocol
 
 SnapshotData = bytes | bytearray | memoryview
-"""A machine's saved state. Large ones are never copied in one call: nothing else of the process would run."""
+"""A serialized state machine. Never copy a large one in a single call, which would stall the whole
+process.
+"""
 
 
 class StateMachine(Protocol):
-    """The deterministic state machine that a replicated log drives. A refused entry is a result."""
+    """The deterministic state machine driven by the Raft log. Rejecting an entry is a result, not an
+    error.
+    """
 
     def apply(self, index: int, entry: bytes) -> Any:
-        """Apply the committed entry at `index`; the return value reaches the proposer. Raises
-        UnreadableError, which stops the log: without what others can read it would have another state."""
+        """Apply the committed entry at `index`. The return value is passed to the proposer.
+
+        Raises UnreadableEntryError, which halts the log: skipping the entry would make this replica diverge.
+        """
 
     def save(self) -> Callable[[], SnapshotData]:
-        """Capture the present state at once (cheap); the returned function encodes it, and may run in
-        another thread while `apply` goes on."""
+        """Capture the current state cheaply and return a function that encodes it.
+
+        That function may run in another thread, concurrently with `apply`.
+        """
 
     def load(self, snapshot: SnapshotData) -> Callable[[], None]:
-        """Decode a saved state, changing nothing (slow; may run in another thread); the returned function
-        replaces the present state by it at once. Raises ValueError when the image is not one."""
+        """Decode `snapshot` and return a function that installs it atomically.
+
+        Decoding is slow, has no side effects and may run in another thread. Raises ValueError if the snapshot
+        is invalid.
+        """
 
 
 class RaftRole(Enum):
-    """What this member is to its log at the moment."""
+    """A member's current role in the Raft group."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -40,7 +51,7 @@ class RaftRole(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RaftMember:
-    """A member of the log: `id` is never reused; `address` is HOST:PORT of its wire server."""
+    """A Raft member. `id` is never reused; `address` is the HOST:PORT of its RPC server."""
 
     id: str
     address: str
@@ -49,7 +60,7 @@ class RaftMember:
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """A moment's view of the log, for people and for shells."""
+    """A point-in-time view of the local Raft member."""
 
     role: RaftRole
     term: int
@@ -58,34 +69,36 @@ class RaftStatus:
     applied_index: int
     members: tuple[RaftMember, ...]
     reachable: frozenset[str] = field(default_factory=frozenset)
-    """Member ids heard from within the last election time-out (only meaningful on the leader)."""
+    """IDs of the members in contact within the last election timeout. Only meaningful on the leader."""
     since_last_contact: Mapping[str, float] = field(default_factory=dict)
-    """For how many seconds this member heard nothing of each other one that it ever heard (only meaningful on
-    the leader). Followers hear only the leader, so it begins with the term for all others; that of the leader
-    before goes on, but counts for no more than an election takes."""
+    """Seconds since the last contact with each member ever seen. Only meaningful on the leader.
+
+    Followers have contact only with the leader, so these timers start with the term. The previous leader's
+    timer carries over, capped at the duration of an election.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class ReadIndex:
-    """What the leader answered to a reader."""
+    """The leader's response to a read index request."""
 
     index: int
-    """At or after every entry that was acknowledged before it was asked."""
+    """An index at or after every entry acknowledged before the request."""
     leader: str
     reachable: frozenset[str]
-    """Member ids that it heard from within the last election time-out, and its own."""
+    """IDs of the leader and of the members in contact with it within the last election timeout."""
 
 
 class RaftError(Exception):
-    """Base of what a log refuses. Never raised itself."""
+    """Base class of Raft errors."""
 
 
 class UnreadableEntryError(Exception):
-    """A committed entry means nothing to this machine."""
+    """The state machine cannot decode a committed entry."""
 
 
 class NotLeaderError(RaftError):
-    """Not the leader: nothing was appended; try the member named in `leader`."""
+    """This member is not the leader and appended nothing. Retry on `leader`."""
 
     def __init__(self, leader: str | None = None) -> None:
         super().__init__(f"this manager is not the leader (leader: {leader or 'unknown'})")
@@ -93,77 +106,89 @@ class NotLeaderError(RaftError):
 
 
 class AmbiguousError(RaftError):
-    """The leadership or the connection was lost after the entry was appended: it may or may not apply."""
+    """Leadership or the connection was lost after the entry was appended; it may or may not be committed."""
 
 
 class MemberRemovedError(RaftError):
-    """This seat was given up, which cannot be taken back, and is never taken again."""
+    """The member was permanently removed, and its ID cannot be reused."""
 
 
 class NoQuorumError(RaftError):
-    """Leadership could not be proved to a majority in time."""
+    """A quorum did not confirm leadership before the timeout."""
 
 
 class ReplicatedLog(Protocol):
-    """A replicated, durable, totally ordered log driving a Machine. Members are seats: see model.ids."""
+    """A replicated, durable, totally ordered log that drives a `StateMachine`. Member IDs: see model.ids."""
 
     failure: str | None
-    """Why the log stopped by itself, or did not start (a full disk, say); None while it runs. It may be
-    started again."""
+    """Why the log stopped or failed to start, such as a full disk; None while it is running. It can be
+    restarted.
+    """
     outdated: bool
-    """Whether it stopped at an entry that the machine cannot read. It still stores entries and votes, and to
-    start it again changes nothing: that takes a later version."""
+    """Whether applying halted at an entry that the state machine cannot read. The member still stores entries
+    and votes. Only an upgrade helps; a restart does not.
+    """
 
     @property
     def catch_up_error(self) -> str | None:
-        """What keeps a log that runs from catching up with the others: no room for a snapshot, say."""
+        """Why a running member cannot catch up, such as no disk space for a snapshot."""
 
     @property
     def epoch(self) -> int | None:
-        """Which history this log is of: 0, or a random number since `recover_alone`, after which others may
-        go on with the one before. None while it is not known: a new member has not found itself in the log
-        yet, or the log is stopped."""
+        """The log epoch: 0, or a random number after `force_new_cluster`, since other members may continue
+        the old history. None if the log is stopped or a new member has not yet seen itself in the log.
+        """
 
     async def start(self) -> None:
-        """Recover from disk and take part. Raises CorruptError-like OSError/ValueError sentences."""
+        """Recover from disk and start participating. Raises OSError or ValueError with a user-facing
+        message.
+        """
 
     async def stop(self) -> None:
-        """Stop taking part; nothing acknowledged is lost."""
+        """Stop participating. No acknowledged entry is lost."""
 
     def status(self) -> RaftStatus:
-        """The present view."""
+        """Return the current status."""
 
     async def propose(self, entry: bytes, *, timeout: float = 10.0) -> tuple[int, Any]:
-        """Append, replicate, commit, apply; returns (index, what Machine.apply returned).
+        """Append `entry`, wait until it is applied, and return (index, result of `StateMachine.apply`).
 
         Raises NotLeaderError (definitely not appended) or AmbiguousError.
         """
 
     async def read_index(self, *, timeout: float = 5.0) -> int:
-        """On the leader: prove leadership to a majority and return an index at or after every entry
-        acknowledged before the call; this member has applied it on return. Raises NotLeaderError or
-        NoQuorumError."""
+        """Confirm leadership with a quorum and return a read index. Leader only.
+
+        The index is at or after every entry acknowledged before the call, and is applied locally on return.
+        Raises NotLeaderError or NoQuorumError.
+        """
 
     async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
-        """On any member: how far to have applied (`wait_applied`) to read all that was acknowledged before
-        the call, as the leader proved. Raises NotLeaderError where nobody leads, or NoQuorumError."""
+        """Get a read index from the leader, on any member. Pass it to `wait_applied` for a linearizable read.
+
+        Raises NotLeaderError if there is no leader, or NoQuorumError.
+        """
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
-        """Return once this member applied `index`. Raises NoQuorumError after `timeout`."""
+        """Wait until this member has applied `index`. Raises NoQuorumError after `timeout` seconds."""
 
     async def wait_status(self, previous: RaftStatus | None) -> RaftStatus:
-        """Return as soon as role, term, leader or members differ from `seen`."""
+        """Wait until the role, term, leader or members differ from `previous`."""
 
     async def add_member(self, member: RaftMember, *, timeout: float = 30.0) -> None:
-        """Leader only: add as learner, promote to voter when caught up. One change at a time. Raises
-        SeatSpentError."""
+        """Add `member` as a learner and promote it to voter once it has caught up.
+
+        Leader only, one change at a time. Raises MemberRemovedError.
+        """
 
     async def remove_member(self, member_id: str, *, timeout: float = 10.0) -> None:
-        """Leader only: remove. The leader cannot remove itself: transfer first."""
+        """Remove a member. Leader only; the leader must transfer leadership before it can be removed."""
 
     async def transfer_leadership(self, member_id: str | None = None, *, timeout: float = 5.0) -> None:
-        """Leader only: hand leadership to a caught-up member; returns once it is handed over."""
+        """Transfer leadership to a caught-up member and wait for the handover. Leader only."""
 
     async def force_new_cluster(self) -> None:
-        """While stopped: keep what is on disk and make this member the only one, for a cluster that lost
-        its majority for good. Raises LogError where there is nothing to recover."""
+        """Make this member the only one, keeping its on-disk state, after permanent loss of quorum.
+
+        The log must be stopped. Raises RaftError if there is nothing to recover.
+        """

@@ -1,4 +1,4 @@
-"""The per-task tmpfs folders that hold secrets, configs and API sockets."""
+"""The per-task tmpfs directories that hold secrets, configs and API sockets."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 
 
 class TaskMounts(Protocol):
-    """The folders of one node's tasks. They survive a restart of the daemon, but not a reboot."""
+    """The tmpfs directories of one node's tasks. They survive a daemon restart, but not a reboot."""
 
     async def restore(self) -> None:
-        """Find the folders of an earlier daemon, and serve their API sockets again, also in containers that
-        are running. Failures are logged."""
+        """Adopt the directories left by a previous daemon and serve their API sockets again, including those
+        in running containers. Failures are logged.
+        """
 
     async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
-        """Make the task's files and socket, before its container is created or started. Raises OSError."""
+        """Create the task's files and socket before its container is created or started. Raises OSError."""
 
     async def retain(self, task_ids: Set[str]) -> None:
-        """Remove the folders of all other tasks. Cheap if there are none; failures are logged."""
+        """Remove the directories of all other tasks. Cheap if there are none; failures are logged."""
 
     def close(self) -> None:
-        """Stop serving the sockets. The folders stay."""
+        """Stop serving the sockets, leaving the directories in place."""

@@ -1,10 +1,9 @@
-"""The node's network: overlay links, balancers, names and the Engine's network driver. See the package's
-charter.
+"""Interfaces to node networking: overlay links, load balancers, DNS and the Engine's network driver.
 
-Everything here is level-triggered: `observe` says what is, the other calls make one thing as it should be and
-may be repeated at will. Things carry their identity in the kernel (namespace names, link aliases), so nothing
-is kept beside it and whatever is found after a restart is adopted or swept. A *sandbox* is the path of a
-network namespace (a container's, or the node's ingress namespace).
+All are level-triggered: `observe` returns the actual state, and the other calls are idempotent. Kernel
+objects carry their own identity (namespace names, link aliases), so no separate state is kept, and whatever
+exists after a restart is adopted or removed. A *sandbox* is the path of a container's network namespace or of
+the node's ingress namespace.
 """
 
 from __future__ import annotations
@@ -29,130 +28,136 @@ from swarmpy.model.dataplane import (
 
 
 class NetworkError(Exception):
-    """The kernel refused; the text is for the user."""
+    """A kernel networking operation failed. The message is user-facing."""
 
 
 class Overlay(Protocol):
-    """Links and forwarding. All calls raise FabricError."""
+    """Overlay links and forwarding entries. All methods raise NetworkError."""
 
     async def probe(self) -> frozenset[str]:
-        """What the kernel can do, of: overlay, ipv6."""
+        """Return the features that the kernel supports, among "overlay" and "ipv6"."""
 
     def underlay_mtu(self, address: str) -> int:
-        """MTU of the interface that has this address; 0 where none has."""
+        """Return the MTU of the interface that has `address`, or 0 if there is none."""
 
     async def observe(self) -> Mapping[str, ObservedLink]:
-        """All networks of ours in the kernel, by network id."""
+        """Return all swarmpy networks in the kernel, by network ID."""
 
     async def ensure(self, link: Link) -> None:
-        """Make the network's links, or mend them; plugs and neighbours stay where the links were right."""
+        """Create or repair a network's links. Veth ports and neighbors are kept if the links were intact."""
 
     async def remove(self, network_id: str) -> None:
-        """Remove the network's links with all plugs; missing is fine."""
+        """Remove a network's links and veth pairs, if they exist."""
 
     async def update_neighbors(
         self, network_id: str, add: Sequence[Neighbor], remove: Sequence[Neighbor]
     ) -> None:
-        """Set forwarding and neighbour entries in bulk: removals first, then additions. Entries that are
-        there, or gone, already are fine."""
+        """Update FDB and neighbor entries in bulk, removals first. Idempotent."""
 
     async def add_veth(self, veth: VethPort) -> str:
-        """Make the pair of links; returns the name of the free end, in this process's own namespace, ready
-        to be moved into a sandbox. One that exists already is made anew."""
+        """Create a veth pair, replacing any existing one, and return the name of its free end.
+
+        That end is in this process's namespace, ready to be moved into a sandbox.
+        """
 
     async def remove_veth(self, network_id: str, endpoint_id: str) -> None:
-        """Remove the pair of links; missing is fine."""
+        """Remove a veth pair if it exists."""
 
     def namespace(self, network_id: str) -> str:
-        """Path of the network's namespace."""
+        """Return the path of the network's namespace."""
 
     async def clear(self) -> None:
-        """Remove everything of ours from the kernel."""
+        """Remove all of swarmpy's overlay state from the kernel."""
 
 
 class Balancer(Protocol):
-    """Virtual addresses, in the namespaces of those who use them. All calls raise FabricError.
+    """VIP load balancing inside each client's namespace. All methods raise NetworkError.
 
-    Replacing is atomic for new connections; open ones stay with their backend, also with one that is removed.
+    Updates are atomic for new connections. Established connections keep their backend, even if it is removed.
     """
 
     name: str
-    """nftables or ipvs."""
+    """"nftables" or "ipvs"."""
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it."""
+        """Return whether the kernel supports this load balancer."""
 
     async def observe(self, sandbox: str) -> str:
-        """Fingerprint of what the kernel has in the sandbox, "" for nothing of ours or a table that was
-        changed by others. Equal to what `apply` returned as long as nothing changed it."""
+        """Return the fingerprint of the sandbox's kernel state, or "" if it is absent or has drifted.
+
+        It equals the result of `apply` as long as nothing has changed.
+        """
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        """Make the sandbox as the table says; returns its fingerprint. `before` is what was applied last
-        (None: unknown), so that only the difference is worked on, and UDP flows to backends that went are
-        cut. The routes of returns need the link to be there."""
+        """Program `table` into the sandbox and return its fingerprint.
+
+        `before` is the previously applied table (None if unknown). It is used to apply only the difference
+        and to flush UDP flows to removed backends. Return routes require the ingress link to exist.
+        """
 
     async def clear(self, sandbox: str) -> None:
-        """Remove everything of ours from the sandbox; one that is gone is fine."""
+        """Remove all swarmpy state from the sandbox, if the sandbox still exists."""
 
 
 class SandboxWatcher(Protocol):
-    """Containers' namespaces as they appear."""
+    """Detects new container network namespaces."""
 
     async def wait_for(self, path: str, *, timeout: float) -> bool:
-        """Return True once the namespace at the path can be entered, False after `patience` seconds."""
+        """Wait until the namespace at `path` can be entered. Returns False after `timeout` seconds."""
 
 
 class RoutingMesh(Protocol):
-    """The routing mesh of this node: the host's ports and the ingress namespace. Raises FabricError."""
+    """This node's routing mesh: host ports and the ingress namespace. All methods raise NetworkError."""
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has; see Balancer.observe."""
+        """Return the fingerprint of the kernel state; see `Balancer.observe`."""
 
     async def apply(self, table: MeshTable, before: MeshTable | None) -> str:
-        """Make host and ingress namespace as the table says; returns its fingerprint."""
+        """Program `table` into the host and ingress namespaces and return its fingerprint."""
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove all routing mesh state."""
 
 
 class Firewall(Protocol):
-    """The firewall of this node's VXLAN ports, apart from all other firewalls of the machine. Raises
-    FabricError.
+    """The VXLAN firewall, independent of the host's other firewalls. All methods raise NetworkError.
 
-    What others sent to the ports is dropped, and so is what processes of this machine, or those behind it
-    (containers), send to members' ports: only the kernel's own VXLAN devices speak there."""
+    It drops packets from non-members to this node's VXLAN ports, and packets from local processes or
+    containers to members' VXLAN ports. Only the kernel's VXLAN devices may use them.
+    """
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has; see Balancer.observe."""
+        """Return the fingerprint of the kernel state; see `Balancer.observe`."""
 
     async def apply(self, table: FirewallTable) -> str:
-        """Make the firewall as the table says, in one step; returns its fingerprint."""
+        """Program `table` atomically and return its fingerprint."""
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove the firewall rules."""
 
 
 class Ipsec(Protocol):
-    """Encryption of what encrypted networks send between nodes. Raises FabricError."""
+    """IPsec for the traffic of encrypted networks between nodes. All methods raise NetworkError."""
 
     async def probe(self) -> bool:
-        """Whether the kernel can do it."""
+        """Return whether the kernel supports IPsec."""
 
     async def observe(self) -> str:
-        """Fingerprint of what the kernel has, "" for nothing of ours."""
+        """Return the fingerprint of swarmpy's IPsec state in the kernel, or "" if there is none."""
 
     async def apply(self, table: IpsecTable) -> str:
-        """Make it as the table says; returns its fingerprint. At no instant does anything pass in the clear,
-        and nothing that passes is lost as long as two nodes have the secret in common that one sends with."""
+        """Program `table` and return its fingerprint.
+
+        No traffic ever passes in cleartext, and none is lost as long as the receiver has the sender's key.
+        """
 
     async def clear(self) -> None:
-        """Remove everything of ours."""
+        """Remove swarmpy's IPsec state."""
 
 
 @dataclass(frozen=True, slots=True)
 class EndpointRequest:
-    """What the Engine asks when it connects a container: our options of the endpoint, as they were given to
-    it. `options` are the endpoint's DriverOpts."""
+    """The Engine's request to connect a container. `options` are the DriverOpts that swarmpy gave it."""
 
     endpoint_id: str
     options: Mapping[str, str]
@@ -161,9 +166,11 @@ class EndpointRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinResponse:
-    """The answer: link to move into the sandbox and the prefix of its new name; no gateway means that the
-    Engine adds its own link for the way out, `isolated` that it must not. `beside`: subnets (CIDR) that are
-    reached by this link, too, besides that of its own address."""
+    """The response to a join: the link to move into the sandbox, and the prefix of its new name.
+
+    No gateway is returned, so the Engine adds its own link for external traffic unless `isolated` is set.
+    `extra_subnets` (CIDR) are also routed over this link.
+    """
 
     link: str
     prefix: str
@@ -172,107 +179,116 @@ class JoinResponse:
 
 
 class EndpointHandler(Protocol):
-    """What the network driver asks of the agent. All calls raise FabricError with a sentence."""
+    """The agent's callbacks for the network driver. All raise NetworkError with a user-facing message."""
 
     async def create(self, endpoint: EndpointRequest) -> tuple[tuple[str, ...], str]:
-        """The endpoint's addresses (CIDR, IPv4 first) and MAC."""
+        """Return the endpoint's addresses (CIDR, IPv4 first) and MAC address."""
 
     async def join(self, endpoint: EndpointRequest) -> JoinResponse:
-        """Plug it in; its sandbox exists, its process does not run yet."""
+        """Connect the endpoint. Its sandbox exists, but the container's process has not started."""
 
     async def leave(self, endpoint_id: str) -> None:
-        """Unplug it; unknown is fine."""
+        """Disconnect the endpoint. An unknown endpoint is ignored."""
 
 
 class Driver(Protocol):
-    """The Engine's network driver, served to the local Engine."""
+    """The network driver plugin served to the local Engine."""
 
     async def start(self, handler: EndpointHandler) -> None:
-        """Serve. Raises OSError."""
+        """Start serving. Raises OSError."""
 
     async def stop(self) -> None:
-        """Serve no longer."""
+        """Stop serving."""
 
 
 ResolveFunc = Callable[[DnsQuery], DnsAnswer]
 
 
 class DnsServers(Protocol):
-    """The name servers of this node's networks."""
+    """The DNS servers of this node's networks."""
 
     def set_resolver(self, resolve: ResolveFunc) -> None:
-        """Answer with this from now on."""
+        """Answer subsequent queries with `resolve`."""
 
     async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None:
-        """Serve port 53 at these addresses of the namespace; changes what is served before. Raises
-        FabricError."""
+        """Serve port 53 on `addresses` in `namespace`, replacing any earlier ones. Raises NetworkError."""
 
     async def withdraw(self, network_id: str) -> None:
-        """Serve that network no longer; not served is fine."""
+        """Stop serving a network, if it is being served."""
 
     def invalidate_cache(self) -> None:
-        """Answers may differ from now on: nothing that was remembered counts."""
+        """Discard all cached answers."""
 
     async def stop(self) -> None:
-        """Serve nothing any more; who stands in for this process does, if there is somebody."""
+        """Stop serving and hand over to the standby DNS server, if there is one."""
 
     async def wipe(self) -> None:
-        """Serve nothing any more, and have nobody stand in."""
+        """Stop serving, and stop the standby DNS server too."""
 
 
 ReplyCallback = Callable[[str, int, int], None]
-"""(peer's address, the question's number, bytes of the question's datagram): it was answered."""
+"""Called with (peer address, probe number, probe size in bytes) when a probe is answered."""
 
 
 class Prober(Protocol):
-    """Questions to other nodes on the underlay, and answers to theirs. Only nodes that have the key ask and
-    answer; nobody else can make an answer up, nor use an old one again where numbers are not."""
+    """Sends and answers underlay probes between nodes.
+
+    Only nodes that have the key can probe or reply. Replies cannot be forged, nor replayed as long as probe
+    numbers are not reused.
+    """
 
     def set_reply_callback(self, on_reply: ReplyCallback) -> None:
-        """Tell of answers from now on, in the event loop."""
+        """Call `on_reply` in the event loop for each subsequent reply."""
 
     async def serve(self, local: str, port: int, key: bytes) -> None:
-        """Ask and answer from that address; what was served before ends. Raises FabricError."""
+        """Send and answer probes on `local`, replacing any earlier binding. Raises NetworkError."""
 
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
-        """Send one question, at least `size` bytes long, in one piece. Says nothing of its fate."""
+        """Send one unfragmented probe of at least `size` bytes. Send errors are not reported."""
 
     def send_keepalive(self, peer: str, number: int) -> None:
-        """A small question that a peer who greets us, too, answers with his next greeting: half the packets,
-        and nobody is woken by them. Any other peer is asked as by `ask`."""
+        """Send a small probe whose reply is piggybacked on the peer's next keepalive.
+
+        This halves the packet count and wakes neither process. A peer that sends no keepalives is probed as
+        by `send_probe`.
+        """
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
-        """(peer, number, seconds ago) of the answers that came with greetings since the last call."""
+        """Return (peer, number, age in seconds) of the piggybacked replies received since the last call."""
 
     async def stop(self) -> None:
-        """Neither ask nor answer any more."""
+        """Stop sending and answering probes."""
 
 
 class PathProber(Protocol):
-    """Trying a network out, for `net doctor`. The first two raise FabricError."""
+    """Connectivity tests for `net doctor`. `probe_overlay` and `probe_dns` raise NetworkError."""
 
     async def probe_overlay(
         self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
     ) -> frozenset[L2Endpoint]:
-        """Who answers a packet of `size` bytes (IP) that goes out of the network's namespace over its VXLAN
-        device, in the name of our station `here`."""
+        """Return the `targets` that answer a `size`-byte IP packet sent from `source` over the VXLAN
+        device.
+        """
 
     async def probe_dns(
         self, namespace: str, addresses: Sequence[str], name: str, timeout: float
     ) -> frozenset[str]:
-        """Which of the name servers at these addresses of the namespace answer a question for the name."""
+        """Return the `addresses` in `namespace` at which a DNS server answers a query for `name`."""
 
     async def has_engine_rules(self) -> bool | None:
-        """Whether the kernel has the Engine's own firewall rules, by which containers get out of the machine
-        and their own ports are published; None where that cannot be told at the moment."""
+        """Return whether the Engine's firewall rules for container egress and published ports are present, or
+        None if that cannot be determined now.
+        """
 
     async def mesh_blockers(self) -> Sequence[str]:
-        """Others' firewall chains that drop what the routing mesh forwards, by name; () without a mesh."""
+        """Return the names of foreign firewall chains that drop routing mesh traffic; empty without a
+        mesh.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkPorts:
-    """Everything of a node's network. `names` and `driver` serve what the agent gives them when it starts."""
+    """All of a node's networking ports. The agent supplies the handlers for `dns` and `driver` at startup."""
 
     overlay: Overlay
     sandboxes: SandboxWatcher

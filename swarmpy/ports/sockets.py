@@ -1,4 +1,4 @@
-"""The sockets of programs in containers, and the node's own addresses. See the package's charter."""
+"""The interface for inspecting containers' listening sockets and the node's addresses."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ from typing import Protocol
 
 
 class Sockets(Protocol):
-    """What the programs of running containers listen on, and where the node publishes their ports."""
+    """Finds the ports that containers listen on, and the addresses on which the node publishes ports."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
     ) -> Mapping[int, frozenset[int]]:
-        """By process id: those of the TCP ports asked for on which anything listens in the process's network
-        namespace, on an address that is not the loopback's. A process that is gone, or whose namespace
-        cannot be looked into, is not in the answer; that is no error. Where no descriptors or memory are left
-        to look with, it is, without ports: nobody may take it to have ended."""
+        """Return, by PID, the requested TCP ports that have a non-loopback listener in the process's
+        namespace.
+
+        A process that has exited or whose namespace is inaccessible is omitted. If descriptors or memory run
+        out, it is included with no ports, so that it is not mistaken for exited.
+        """
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
-        """The node's own IP addresses on each of these network interfaces, without those that mean something
-        on one link only; () for one that is not there."""
+        """Return the node's IP addresses on each interface, excluding link-local ones; () if it does not
+        exist.
+        """

@@ -1,4 +1,4 @@
-"""Time, chance and disk: what every shell may use. See the package's charter."""
+"""The clock, randomness and disk interfaces."""
 
 from __future__ import annotations
 
@@ -12,74 +12,76 @@ T = TypeVar("T")
 
 
 class Clock(Protocol):
-    """The node's clocks. `now` may jump; `monotonic` never goes back."""
+    """Wall and monotonic clocks. `now` may jump; `monotonic` never decreases."""
 
     def now(self) -> Instant:
-        """Wall clock, nanoseconds since the epoch."""
+        """Return the wall-clock time in ns since the epoch."""
 
     def monotonic(self) -> float:
-        """Seconds since an arbitrary start; never decreases."""
+        """Return seconds since an arbitrary origin."""
 
 
 class NodeClock(Clock, Protocol):
-    """The clocks of the machine that a node runs on."""
+    """The clocks of a node's host."""
 
     def boot_time(self) -> Instant:
-        """When the machine was started, by the wall clock."""
+        """Return the wall-clock time at which the host booted."""
 
 
 class Entropy(Protocol):
-    """The only source of randomness for shells."""
+    """The only source of randomness outside the adapters."""
 
     def token(self, size: int) -> bytes:
-        """`size` unpredictable bytes."""
+        """Return `size` unpredictable bytes."""
 
     def uniform(self, low: float, high: float) -> float:
-        """A float drawn uniformly from [low, high)."""
+        """Return a uniformly distributed float in [low, high)."""
 
 
 class Disk(Protocol):
-    """A small file system rooted at the node's state directory; paths are relative, '/'-separated.
+    """A file system rooted at the node's state directory. Paths are relative and '/'-separated.
 
-    The blocking calls raise OSError. `work` runs one of them (or a function made of them) away from the
-    event loop. Nothing is durable before `sync`; a new name is not durable before `sync_dir`.
+    The synchronous methods block and raise OSError; use `run_blocking` to keep them off the event loop. Data
+    is not durable until `sync`, and a new directory entry not until `sync_dir`.
     """
 
     def list(self, folder: str) -> list[str]:
-        """Names in `folder`, sorted; empty when the folder does not exist."""
+        """Return the sorted names in `folder`, or an empty list if it does not exist."""
 
     def exists(self, path: str) -> bool:
-        """Whether the file exists."""
+        """Return whether the file exists."""
 
     def read(self, path: str) -> bytes:
-        """The whole file. Raises FileNotFoundError."""
+        """Return the file's content. Raises FileNotFoundError."""
 
     def append(self, path: str, data: bytes) -> None:
-        """Add bytes to the end of the file, creating it (mode 0600) where missing."""
+        """Append `data` to the file, creating it with mode 0600 if necessary."""
 
     def write(self, path: str, data: bytes) -> None:
-        """Replace the file's content in place (not atomic); see `replace`."""
+        """Overwrite the file in place. Not atomic; see `replace`."""
 
     def replace(self, path: str, data: bytes | bytearray) -> None:
-        """Atomically and durably replace: temporary file, sync, rename, sync of the folder."""
+        """Replace the file atomically and durably: write a temporary file, sync, rename, sync the
+        directory.
+        """
 
     def sync(self, path: str) -> None:
-        """fdatasync the file."""
+        """Flush the file with fdatasync."""
 
     def sync_dir(self, directory: str) -> None:
-        """Make creations, renames and removals in `folder` durable."""
+        """Make creations, renames and removals in `directory` durable."""
 
     def rename(self, old: str, new: str) -> None:
-        """Rename, replacing `new`."""
+        """Rename `old` to `new`, replacing any existing file."""
 
     def unlink(self, path: str) -> None:
-        """Remove a file; missing is fine."""
+        """Remove the file if it exists."""
 
     def mkdir(self, directory: str) -> None:
-        """Create the folder and its parents (mode 0700); existing is fine."""
+        """Create the directory and its parents (mode 0700) if they do not exist."""
 
     def close_files(self) -> None:
-        """Hold no file open: one that somebody else removes would keep its room."""
+        """Close all open files, so that deleting them frees their disk space."""
 
     async def run_blocking(self, job: Callable[[], T]) -> T:
         """Run blocking work off the event loop, in order of submission, and return its result."""

@@ -1,4 +1,4 @@
-"""The wire between nodes: calls and channels between authenticated peers. See the package's charter."""
+"""The RPC transport interface: calls and channels between authenticated nodes."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from typing import Any, Protocol
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Who is on the other end, as its certificate says. `node_id` is "" and `role` "none" for a caller
-    without a certificate (bootstrap only). `address` is the IP that the connection comes from, no port; ""
-    where it is not known."""
+    """A peer's identity, taken from its certificate.
+
+    Without a certificate (bootstrap only), `node_id` is "" and `role` is "none". `address` is the
+    connection's source IP without a port, or "" if unknown.
+    """
 
     node_id: str
     role: str
@@ -21,11 +23,11 @@ class Peer:
 
 
 class TransportError(Exception):
-    """The other side could not be reached, broke off, or did not answer in time."""
+    """The peer was unreachable, closed the connection or timed out."""
 
 
 class RemoteError(Exception):
-    """The other side answered with a refusal: a code (see model.errors) and a sentence for the user."""
+    """An error returned by the peer: a code (see model.errors) and a user-facing message."""
 
     def __init__(self, code: str, message: str, data: Mapping[str, Any] | None = None) -> None:
         super().__init__(message)
@@ -35,57 +37,62 @@ class RemoteError(Exception):
 
 
 Body = Mapping[str, Any]
-"""What calls carry: a msgpack-able mapping of str to None, bool, int, float, str, bytes, lists, dicts."""
+"""An RPC payload: a msgpack-encodable mapping of str to None, bool, int, float, str, bytes, lists and
+dicts.
+"""
 
 
 class Channel(Protocol):
-    """A bidirectional, ordered stream of bodies between two nodes."""
+    """A bidirectional, ordered message stream between two nodes."""
 
     peer: Peer
 
     @property
     def has_partial_message(self) -> bool:
-        """Whether part of a body is here: over a slow connection the rest may take long."""
+        """Whether a message has been partly received. The rest may take long on a slow connection."""
 
     async def send(self, body: Body) -> None:
-        """Send one body, waiting while the other side is slow. Raises WireError."""
+        """Send one message, waiting under backpressure. Raises TransportError."""
 
     def try_send(self, body: Body) -> bool:
-        """Send one body if nothing has to be waited for; whether it was sent."""
+        """Send one message if that is possible without waiting. Returns whether it was sent."""
 
     async def recv(self) -> Body:
-        """The next body. Raises WireError when the channel is closed or broken."""
+        """Receive the next message. Raises TransportError if the channel is closed or broken."""
 
     async def close(self) -> None:
-        """Close; idempotent."""
+        """Close the channel. Idempotent."""
 
 
 CallHandler = Callable[[Peer, Body], Awaitable[Body]]
 ChannelHandler = Callable[[Channel, Body], Awaitable[None]]
-"""Handler of an opened channel: (channel, hello body). The channel closes when it returns."""
+"""Called with (channel, hello body) when a channel opens. The channel closes when the handler returns."""
 
 
 class RpcTransport(Protocol):
-    """Calls and channels between nodes, mutually authenticated."""
+    """Mutually authenticated calls and channels between nodes."""
 
     def on_call(self, method: str, handler: CallHandler) -> None:
-        """Serve a method. Who may call it is in pki.rpc's table; unlisted methods are refused."""
+        """Register a call handler. pki.authorization lists who may call it; unlisted methods are rejected."""
 
     def on_channel(self, method: str, handler: ChannelHandler) -> None:
-        """Serve a channel method."""
+        """Register a channel handler."""
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
-        """Call a method of the node at HOST:PORT. Raises WireError or RefusedError."""
+        """Call `method` on the node at `address` (HOST:PORT). Raises TransportError or RemoteError."""
 
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
-        """Open a channel. Raises WireError or RefusedError."""
+        """Open a channel. Raises TransportError or RemoteError."""
 
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
-        """Whether a machine at that IP address takes or refuses a TCP connection within so many seconds. Its
-        kernel does either without any program's help. Nothing is sent, and nothing proves who answers."""
+        """Return whether `host` accepts or refuses a TCP connection within `timeout` seconds.
+
+        The kernel does either without help from a process. No data is sent, and the responder is not
+        authenticated.
+        """
 
     async def start(self, listen: str) -> None:
         """Listen on HOST:PORT."""
 
     async def stop(self) -> None:
-        """Stop listening and break all channels."""
+        """Stop listening and close all channels."""

@@ -1,1 +1,1 @@
-"""The replicated world: changes, the immutable indexed Snapshot, apply, named invariants. Pure."""
+"""The immutable, indexed cluster state, the changes applied to it, and its invariants. No I/O."""

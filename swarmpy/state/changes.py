@@ -1,7 +1,4 @@
-"""Changes: how the replicated world moves. A Batch is one log entry.
-
-What belongs here: the data of a change. What does not: how it is applied (snapshot.py), who decides (plan/).
-"""
+"""Changes to the cluster state. Each Raft log entry is one `Batch`."""
 
 from __future__ import annotations
 
@@ -10,19 +7,21 @@ from swarmpy.model.objects import AnyObject, kind_of
 
 
 class Put(StrictStruct, frozen=True, tag="put", gc=False):
-    """Create or replace an object; apply sets its version and times. `cause` says why, for people."""
+    """Create or replace an object. Its version and times are set on apply; `cause` is a human-readable
+    reason.
+    """
 
     item: AnyObject
     cause: str = ""
 
     @property
     def key(self) -> tuple[str, str]:
-        """(table, id) of the object."""
+        """The object's (kind, ID)."""
         return (kind_of(self.item), self.item.id)
 
 
 class Delete(StrictStruct, frozen=True, tag="delete", gc=False):
-    """Remove an object (`kind` is its table); a missing one is fine."""
+    """Remove an object if it exists."""
 
     kind: str
     id: str
@@ -30,7 +29,7 @@ class Delete(StrictStruct, frozen=True, tag="delete", gc=False):
 
     @property
     def key(self) -> tuple[str, str]:
-        """(table, id) of the object."""
+        """The object's (kind, ID)."""
         return (self.kind, self.id)
 
 
@@ -38,7 +37,7 @@ Change = Put | Delete
 
 
 class RequestRecord(StrictStruct, frozen=True):
-    """A request that was carried out and what it answered, so that its retry is not carried out again."""
+    """A completed request and its result, used to deduplicate retries."""
 
     id: str
     result_id: str
@@ -46,9 +45,9 @@ class RequestRecord(StrictStruct, frozen=True):
 
 
 class Batch(StrictStruct, frozen=True, kw_only=True):
-    """One log entry: changes decided on the world of version `based_on`, at cluster time `at` (ns).
+    """One Raft log entry: changes computed from state version `based_on`, at cluster time `at` (ns).
 
-    On any other world it is refused, identically on every replica.
+    Every replica rejects the batch if its state has another version.
     """
 
     based_on: int

@@ -1,8 +1,7 @@
-"""Rows: mappings by key that are never changed, and that share most of themselves with older ones.
+"""Immutable maps with structural sharing.
 
-A small one is a plain dict, copied whole. A large one keeps what differs from an older, shared dict beside
-it, so that a change costs what it changes and not what there is. Read in whole it is merged first, once.
-What does not belong here: what the rows are (snapshot.py).
+A small map is a plain dict that is copied on every edit. A large one is a shared base dict plus a delta, so
+the cost of an edit does not grow with the whole map. Iteration merges the two once and caches the result.
 """
 
 from __future__ import annotations
@@ -14,17 +13,17 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 MIN_SHARED_SIZE = 2000
-"""Rows from which on a mapping is not copied whole for each change."""
+"""Size from which a map is shared instead of copied on each edit."""
 COMPACTION_RATIO = 16
-"""What differs is at most this part of what is shared: beyond, all is copied and shared anew."""
+"""The delta is merged into a new base once it exceeds 1/COMPACTION_RATIO of the base's size."""
 
 _ABSENT: Any = object()
 _TOMBSTONE: Any = object()
-"""Stands beside the shared rows for one of them that was removed."""
+"""Marks, in the delta, a key that was removed from the base."""
 
 
 class PersistentMap(Mapping[str, V]):
-    """A large mapping: shared rows, and what differs from them."""
+    """An immutable map stored as a shared base and a delta."""
 
     __slots__ = ("_base", "_delta", "_merged", "_size")
 
@@ -33,7 +32,7 @@ class PersistentMap(Mapping[str, V]):
         self._merged: dict[str, V] | None = None
 
     def merged(self) -> dict[str, V]:
-        """All rows, as one dict that is not to be changed."""
+        """Return all entries as one dict, which the caller must not modify."""
         merged = self._merged
         if merged is None:
             merged = dict(self._base)
@@ -46,7 +45,7 @@ class PersistentMap(Mapping[str, V]):
         return merged
 
     def layers(self) -> tuple[dict[str, V], dict[str, V]]:
-        """What may be shared with a mapping made of this one, and what differs from it, for `edit`."""
+        """Return the (base, delta) from which a `MapEditor` starts."""
         return (self._base, self._delta) if self._merged is None else (self._merged, {})
 
     def __getitem__(self, key: str) -> V:
@@ -62,7 +61,7 @@ class PersistentMap(Mapping[str, V]):
     @overload
     def get(self, key: str, /, default: V | D) -> V | D: ...
     def get(self, key: str, /, default: Any = None) -> Any:
-        """The row, or the default."""
+        """Return the value for `key`, or `default`."""
         value = self._delta.get(key, _ABSENT)
         if value is _ABSENT:
             return self._base.get(key, default)
@@ -79,20 +78,20 @@ class PersistentMap(Mapping[str, V]):
         return iter(self.merged())
 
     def keys(self) -> KeysView[str]:
-        """All keys."""
+        """Return a view of the keys."""
         return self.merged().keys()
 
     def values(self) -> ValuesView[V]:
-        """All rows."""
+        """Return a view of the values."""
         return self.merged().values()
 
     def items(self) -> ItemsView[str, V]:
-        """All keys and rows."""
+        """Return a view of the (key, value) pairs."""
         return self.merged().items()
 
 
 class MapEditor(Generic[V]):
-    """A large mapping that is being made of another one, which stays as it is."""
+    """Builds a modified copy of a large map, leaving the original unchanged."""
 
     __slots__ = ("_base", "_delta", "_size")
 
@@ -105,7 +104,7 @@ class MapEditor(Generic[V]):
             self._base, self._delta = cast("dict[str, V]", old), {}
 
     def get(self, key: str) -> V | None:
-        """The row, or None."""
+        """Return the value for `key`, or None."""
         value = self._delta.get(key, _ABSENT)
         if value is _ABSENT:
             return self._base.get(key)
@@ -122,7 +121,7 @@ class MapEditor(Generic[V]):
         self._delta[key] = value
 
     def pop(self, key: str, default: None = None) -> V | None:
-        """Remove the row and return it, None where there is none."""
+        """Remove `key` and return its value, or None if it is absent."""
         value = self.get(key)
         if key in self:
             self._size -= 1
@@ -133,7 +132,7 @@ class MapEditor(Generic[V]):
         return value
 
     def finish(self) -> Mapping[str, V]:
-        """The new mapping. The edit is over."""
+        """Return the new map. The editor must not be used afterwards."""
         rows = PersistentMap(self._base, self._delta, self._size)
         if self._size < MIN_SHARED_SIZE or len(self._delta) * COMPACTION_RATIO > len(self._base):
             return rows.merged()
@@ -141,14 +140,14 @@ class MapEditor(Generic[V]):
 
 
 EditableMap = dict[str, V] | MapEditor[V]
-"""A mapping that is being made of another one. Both are read and changed alike."""
+"""A map under construction. Both variants support the same reads and writes."""
 
 
 def begin_edit(old: Mapping[str, V]) -> EditableMap[V]:
-    """A copy to change; the old mapping stays as it is."""
+    """Return an editable copy of `old`."""
     return MapEditor(old) if len(old) >= MIN_SHARED_SIZE else dict(old)
 
 
 def finish_edit(edit: EditableMap[V]) -> Mapping[str, V]:
-    """The new mapping. The edit is over."""
+    """Return the new map. `edit` must not be used afterwards."""
     return edit if isinstance(edit, dict) else edit.finish()

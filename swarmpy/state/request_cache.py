@@ -1,8 +1,7 @@
-"""Requests that were carried out, the newest of them, so that a retry is not carried out again.
+"""A bounded cache of completed requests, for deduplicating retries.
 
-Each write of a client adds one. So they are held in parts, and a write copies the youngest part only.
-(persistent_map.py shares more, but does not know which of its rows are the oldest.)
-What does not belong here: asking for them (manager/writer.py).
+Every client write adds an entry, so entries are stored in chunks and a write copies only the newest chunk.
+`PersistentMap` shares more, but does not track which entries are oldest.
 """
 
 from __future__ import annotations
@@ -13,20 +12,22 @@ from dataclasses import dataclass
 from swarmpy.state.changes import RequestRecord
 
 MAX_REQUESTS = 10_000
-"""So many are remembered, and up to one part more."""
+"""Number of requests retained, plus up to one chunk."""
 CHUNK_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
 class RequestCache:
-    """The requests, oldest first. All parts but the youngest are full, so that whoever reads them from a
-    snapshot forgets the same ones as whoever was there. (Who was there before there were parts may have begun
-    them elsewhere, and remembers up to one part more or less.)"""
+    """Completed requests, oldest first.
+
+    All chunks but the newest are full, so a replica restored from a snapshot evicts the same entries as one
+    that applied the log. A replica upgraded from a version without chunks may differ by up to one chunk.
+    """
 
     _chunks: tuple[Mapping[str, RequestRecord], ...] = ()
 
     def get(self, request_id: str) -> RequestRecord | None:
-        """The request with that id, None where it is not remembered."""
+        """Return the record for `request_id`, or None if it is not cached."""
         return next((chunk[request_id] for chunk in reversed(self._chunks) if request_id in chunk), None)
 
     def __iter__(self) -> Iterator[RequestRecord]:
@@ -37,7 +38,7 @@ class RequestCache:
         return sum(map(len, self._chunks))
 
     def extended(self, requests: Iterable[RequestRecord]) -> RequestCache:
-        """These and younger ones; the oldest are forgotten."""
+        """Return a cache with `requests` added and the oldest entries evicted."""
         chunks = list(self._chunks)
         newest = dict(chunks.pop()) if chunks else {}
         for request in requests:

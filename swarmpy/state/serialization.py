@@ -1,11 +1,8 @@
-"""The world as bytes: what snapshots of the log hold.
+"""Serialization of the cluster state for Raft snapshots.
 
-What belongs here: encoding and decoding a whole world, piece by piece. What does not: entries of the log
-(changes.py), files (adapters/raft).
-
-An image is a mark and then parts of at most `MOST` objects, each with its length. A part is one call of the
-codec, and so the longest time for which other threads wait: a hundred thousand tasks in one call would stop a
-manager's loop for most of a second.
+A state image is `MAGIC` followed by length-prefixed chunks of at most `MAX_CHUNK_OBJECTS` objects. Each chunk
+is one codec call, which blocks other threads: encoding 100,000 tasks in one call would stall the manager's
+event loop for most of a second.
 """
 
 from __future__ import annotations
@@ -27,7 +24,7 @@ from swarmpy.state.snapshot import ClusterState, build_indexes
 from swarmpy.state.table import Table
 
 MAX_CHUNK_OBJECTS = 500
-"""Objects of one part at most."""
+"""Maximum number of objects per chunk."""
 MAGIC = b"SWW2"
 _LENGTH = struct.Struct(">I")
 
@@ -47,16 +44,17 @@ SnapshotChunk: Any = msgspec.defstruct(
     kw_only=True,
     rename={kind.table: kind.stored_table for kind in REGISTRY.values()},
 )
-"""Some of a Snapshot, with a field for each table. `version`, `at` and `cluster` are those of the first part.
-An empty table is not written, so a new kind changes no snapshot until it is used."""
+"""One chunk of a state image, with a field per table. `version`, `at` and `cluster` are read from the first
+chunk. Empty tables are omitted, so a new kind does not change snapshots until it is used.
+"""
 
 _TABLES = tuple(kind.table for kind in REGISTRY.values())
 SECTIONS = (*_TABLES, "requests")
-"""What an image holds behind its head, in this order."""
+"""The sections that follow the header, in order."""
 
 
 def save(state: ClusterState) -> bytearray:
-    """Encode the world, equal worlds to equal bytes."""
+    """Encode the cluster state. Equal states produce equal bytes."""
     data = bytearray(encode_header(state))
     for name in SECTIONS:
         for chunk in encode_section(state, name):
@@ -65,12 +63,12 @@ def save(state: ClusterState) -> bytearray:
 
 
 def encode_header(state: ClusterState) -> bytes:
-    """The beginning of an image: all that is in no table."""
+    """Encode the image header: the fields that are not in any section."""
     return MAGIC + _frame(SnapshotChunk(version=state.version, at=state.at, cluster=state.cluster))
 
 
 def encode_section(state: ClusterState, name: str) -> Iterator[bytes]:
-    """The parts of an image with one of its PIECES."""
+    """Yield the encoded chunks of one of the `SECTIONS`."""
     items = state.requests if name == "requests" else _sorted_by_id(getattr(state, name).rows)
     for batch in _batched(items):
         fields: dict[str, Any] = {name: batch}
@@ -83,7 +81,7 @@ def _frame(chunk: SnapshotChunk) -> bytes:
 
 
 def _sorted_by_id(rows: Mapping[str, Any]) -> Iterator[Any]:
-    """The objects by id. A hundred thousand ids are not sorted in one call either: by their first letter."""
+    """Yield the objects in ID order. Sorts by first character, so that no single sort stalls the process."""
     by_prefix: dict[str, list[str]] = {}
     for key in rows:
         by_prefix.setdefault(key[:1], []).append(key)
@@ -93,14 +91,14 @@ def _sorted_by_id(rows: Mapping[str, Any]) -> Iterator[Any]:
 
 
 def _batched(items: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
-    """The items, MOST at a time."""
+    """Yield `items` in tuples of up to `MAX_CHUNK_OBJECTS`."""
     remaining = iter(items)
     while batch := tuple(islice(remaining, MAX_CHUNK_OBJECTS)):
         yield batch
 
 
 def load(data: bytes | bytearray | memoryview) -> ClusterState:
-    """Decode a saved world. Raises codec.CodecError."""
+    """Decode a state image. Raises codec.CodecError."""
     rows: dict[str, dict[str, Any]] = {name: {} for name in _TABLES}
     first: SnapshotChunk | None = None
     requests: list[RequestRecord] = []
@@ -111,7 +109,7 @@ def load(data: bytes | bytearray | memoryview) -> ClusterState:
             items.update((item.id, item) for item in getattr(chunk, name))
         requests += chunk.requests
     if first is None:
-        raise codec.CodecError("the image of the world is empty")
+        raise codec.CodecError("the state image is empty")
     tables: dict[str, Any] = {name: Table(items) for name, items in rows.items()}
     return ClusterState(
         version=first.version,
@@ -124,17 +122,17 @@ def load(data: bytes | bytearray | memoryview) -> ClusterState:
 
 
 def split_chunks(data: memoryview) -> Iterator[memoryview]:
-    """The parts; an image from before there were parts is one."""
+    """Yield the encoded chunks. An image in the older, unchunked format is a single chunk."""
     if data[: len(MAGIC)] != MAGIC:
         yield data
         return
     offset = len(MAGIC)
     while offset < len(data):
         if offset + _LENGTH.size > len(data):
-            raise codec.CodecError("the image of the world is cut short")
+            raise codec.CodecError("the state image is truncated")
         (size,) = _LENGTH.unpack_from(data, offset)
         offset += _LENGTH.size
         if offset + size > len(data):
-            raise codec.CodecError("the image of the world is cut short")
+            raise codec.CodecError("the state image is truncated")
         yield data[offset : offset + size]
         offset += size

@@ -1,8 +1,7 @@
-"""The immutable, indexed world, and `apply`, the only way it moves.
+"""The immutable, indexed cluster state, and `apply`, which advances it.
 
-A Snapshot is never modified: applying changes makes a new one that shares what did not change, so a reader
-may keep one for as long as it likes. Iteration is by id, so no decision depends on insertion order.
-What does not belong here: any decision (plan/), any I/O.
+Applying changes creates a new `ClusterState` that shares unchanged data, so readers may hold one
+indefinitely. Iteration is in ID order, so no decision depends on insertion order.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _EMPTY: Mapping[str, Any] = {}
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The world at a version (the log index of the last batch applied) and cluster time `at` (ns)."""
+    """The cluster state at `version` (the Raft log index of the last batch) and cluster time `at` (ns)."""
 
     version: int = 0
     at: int = 0
@@ -61,100 +60,104 @@ class ClusterState:
     # ---- any kind
 
     def table(self, kind: Kind[O]) -> Table[O]:
-        """All objects of a kind, including old revisions and removed ones."""
+        """Return all objects of a kind, including old revisions and removed objects."""
         table: Table[O] = getattr(self, kind.table)
         return table
 
     def revisions(self, kind: Kind[O], name: str) -> list[O]:
-        """The objects with that name, oldest revision first; case does not matter."""
+        """Return the objects named `name` (case-insensitive), oldest revision first."""
         found = self.indexes[kind.name, NAME_INDEX].get(name.lower(), _EMPTY)
         return sorted((item for item in found.values() if not kind.removed(item)), key=kind.revision)
 
     def named(self, kind: Kind[O], name: str) -> O | None:
-        """The current object with that name, for kinds whose names are unique."""
+        """Return the current object named `name`. Only for kinds whose names are unique."""
         return next(reversed(self.revisions(kind, name)), None)
 
     def is_listed(self, kind: Kind[O], item: O) -> bool:
-        """Whether users see the object: it is neither removed nor superseded by a later revision."""
+        """Return whether the object is visible to users: neither removed nor superseded by a later
+        revision.
+        """
         return NAME_INDEX not in kind.indexes or self.named(kind, kind.name_of(item)) is item
 
     def listed(self, kind: Kind[O]) -> list[O]:
-        """The objects that users see, by ID."""
+        """Return the objects visible to users, sorted by ID."""
         return [item for item in self.table(kind) if self.is_listed(kind, item)]
 
     def services_using(self, kind: Kind[O], ids: Collection[str]) -> list[Service]:
-        """The services that refer to any of these objects, by ID."""
+        """Return the services that refer to any of `ids`, sorted by ID."""
         wanted = {(kind.name, key) for key in ids}
         return [service for service in self.services if not wanted.isdisjoint(SERVICE.references(service))]
 
     # ---- particular indexes
 
     def network_named(self, name: str) -> Network | None:
-        """The network with that name; case does not matter."""
+        """Return the network named `name` (case-insensitive)."""
         return self.named(NETWORK, name)
 
     def ingress_network(self) -> Network | None:
-        """The network of the routing mesh."""
+        """Return the routing mesh's network, if there is one."""
         return next((row for row in self.networks.rows.values() if row.view.ingress), None)
 
     def task_map_in(self, network_id: str) -> Mapping[str, Task] | None:
-        """The tasks with a place in a network as one shared mapping, like `bucket`."""
+        """Return the tasks attached to a network, as a shared map (see `task_map_of`)."""
         return self.indexes["task", "network"].get(network_id)
 
     def standalones_in(self, network_id: str) -> Mapping[str, StandaloneContainer] | None:
-        """The guests with a place in a network as one shared mapping, like `bucket`."""
+        """Return the standalone containers attached to a network, as a shared map (see `task_map_of`)."""
         return self.indexes["guest", "network"].get(network_id)
 
     def standalones_on(self, node_id: str) -> Mapping[str, StandaloneContainer] | None:
-        """The guests on a node as one shared mapping, like `bucket`."""
+        """Return the standalone containers on a node, as a shared map (see `task_map_of`)."""
         return self.indexes["guest", "node"].get(node_id)
 
     def services_in(self, network_id: str) -> Mapping[str, Service] | None:
-        """The services with a virtual address in a network as one shared mapping, like `bucket`."""
+        """Return the services with a VIP on a network, as a shared map (see `task_map_of`)."""
         return self.indexes["service", "network"].get(network_id)
 
     def service_named(self, name: str) -> Service | None:
-        """The service with that name; case does not matter."""
+        """Return the service named `name` (case-insensitive)."""
         return self.named(SERVICE, name)
 
     def tasks_of(self, service_id: str) -> list[Task]:
-        """Tasks of a service, by slot, then id."""
+        """Return a service's tasks, sorted by slot and ID."""
         rows = self.indexes["task", "service"].get(service_id)
         return sorted(rows.values(), key=lambda task: (task.slot, task.id)) if rows else []
 
     def tasks_on(self, node_id: str) -> list[Task]:
-        """Tasks of a node, by id."""
+        """Return a node's tasks, sorted by ID."""
         rows = self.indexes["task", "node"].get(node_id)
         return [rows[key] for key in sorted(rows)] if rows else []
 
     def has_tasks_on(self, node_id: str) -> bool:
-        """Whether the node has any task, ended ones included."""
+        """Return whether the node has any tasks, including terminated ones."""
         return node_id in self.indexes["task", "node"]
 
     def removed_nodes_with_tasks(self) -> list[str]:
-        """Ids of nodes that are no longer members but still have tasks, sorted."""
+        """Return the sorted IDs of removed nodes that still have tasks."""
         return sorted(self.indexes["task", "node"].keys() - self.nodes.rows.keys())
 
     def unassigned_tasks(self) -> list[Task]:
-        """Tasks that are not yet assigned (observed state before ASSIGNED), by id."""
+        """Return the tasks whose observed state is before ASSIGNED, sorted by ID."""
         rows = self.indexes["task", "unplaced"].get("", _EMPTY)
         return [rows[key] for key in sorted(rows)]
 
     def task_map_of(self, service_id: str) -> Mapping[str, Task] | None:
-        """The tasks of a service as one shared mapping: the same object for as long as none of them
-        changed, so that a reader can tell cheaply that nothing happened."""
+        """Return a service's tasks as a shared map.
+
+        The same object is returned until one of the tasks changes, so callers can detect changes by identity.
+        """
         return self.indexes["task", "service"].get(service_id)
 
     def task_map_on(self, node_id: str) -> Mapping[str, Task] | None:
-        """The tasks of a node as one shared mapping, like `bucket`."""
+        """Return a node's tasks, as a shared map (see `task_map_of`)."""
         return self.indexes["task", "node"].get(node_id)
 
     def removed_services_with_tasks(self) -> list[str]:
-        """Ids of removed services that still have tasks, sorted."""
+        """Return the sorted IDs of removed services that still have tasks."""
         return sorted(self.indexes["task", "service"].keys() - self.services.rows.keys())
 
     def object(self, kind: str, key: str) -> AnyObject | None:
-        """The object of a kind by id."""
+        """Return the object of `kind` whose ID is `key`, or None."""
         if kind == "cluster":
             return self.cluster if self.cluster and self.cluster.id == key else None
         found: AnyObject | None = self.table(REGISTRY[kind]).get(key)
@@ -163,11 +166,11 @@ class ClusterState:
     def with_changes(
         self, changes: Iterable[Change], index: int | None = None, at: int | None = None
     ) -> ClusterState:
-        """The world after the changes committed at log `index`.
+        """Return the state after `changes`, committed at Raft log `index`.
 
-        Without an index it is a draft: what would be, still of this world's version, with the objects
-        written stamped as of the next one. Ids derived from a draft's version therefore never repeat: the
-        version grows with each committed batch, and only one batch is decided on each version.
+        Without `index` the result is a draft: it keeps this state's version, and written objects are stamped
+        with the next one. IDs derived from a draft's version never repeat, because each committed batch
+        increases the version and only one batch is accepted per version.
         """
         time = self.at if at is None else max(at, self.at)
         stamp = self.version + 1 if index is None else index
@@ -175,7 +178,7 @@ class ClusterState:
 
 
 class _IndexEditor(dict[str, EditableMap[O]]):
-    """An index being changed: those of its buckets that are."""
+    """An index under modification. Holds only the changed buckets."""
 
     __slots__ = ("base",)
 
@@ -187,7 +190,7 @@ class _IndexEditor(dict[str, EditableMap[O]]):
         return bucket
 
     def result(self) -> Index[O]:
-        """The index with its changes; empty buckets go."""
+        """Return the updated index, without empty buckets."""
         if not self:
             return self.base
         merged = begin_edit(self.base)
@@ -201,7 +204,7 @@ class _IndexEditor(dict[str, EditableMap[O]]):
 
 
 class _TableEditor(Generic[O]):
-    """A table being changed, with its indexes."""
+    """A table under modification, with its indexes."""
 
     __slots__ = ("base", "indexes", "keys", "rows")
 
@@ -236,7 +239,7 @@ class _TableEditor(Generic[O]):
 
 
 class _StateEditor(dict[str, _TableEditor[Any]]):
-    """The tables being changed, by kind. Each is copied once, on its first change."""
+    """The tables under modification, by kind. Each is copied once, on its first change."""
 
     def __init__(self, base: ClusterState, index: int, at: int) -> None:
         self.base, self.index, self.at = base, index, at
@@ -274,7 +277,7 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
 
 
 def build_indexes(tables: Mapping[str, Table[Any]]) -> dict[IndexName, Index[Any]]:
-    """All indexes of these tables, which are given by their names."""
+    """Build all indexes of `tables`, which is keyed by table name."""
     indexes: dict[IndexName, Index[Any]] = {}
     for kind in REGISTRY.values():
         for name, keys_of in kind.indexes.items():
@@ -287,9 +290,9 @@ def build_indexes(tables: Mapping[str, Table[Any]]) -> dict[IndexName, Index[Any
 
 
 def apply(state: ClusterState, batch: Batch, index: int) -> tuple[ClusterState, bool]:
-    """The world after the batch committed at log `index`, and whether it was accepted.
+    """Apply the batch committed at Raft log `index`, and return (new state, whether it was accepted).
 
-    A batch that was decided on another world changes nothing: every replica refuses it alike.
+    A batch based on another version is rejected, identically on every replica.
     """
     if batch.based_on != state.version:
         return state, False

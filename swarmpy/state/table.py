@@ -1,8 +1,4 @@
-"""A table: the objects of one kind by id, and which of them the last changes touched.
-
-What belongs here: reading a table, and what may differ between two of them. What does not: how changes are
-applied (snapshot.py), how rows are shared (persistent_map.py).
-"""
+"""A table of the objects of one kind, with a change history for cheap diffs."""
 
 from __future__ import annotations
 
@@ -16,34 +12,37 @@ O = TypeVar("O", bound=Object)  # noqa: E741  the customary letter for an object
 
 MAX_HISTORY = 1000
 MAX_HISTORY_KEYS = 50_000
-"""Changes that a table remembers at most, and ids that they touched: a leader makes a draft for each command
-of a batch and for each step of a plan, and the next world shares but what was before them."""
+"""Limits on a table's history, in changes and in changed IDs. They are large because the leader creates a
+draft for each command and planner step, and the next committed state shares only the history before those.
+"""
 
 
 class TableChange:
-    """One change of a table: the ids that it touched. No two are the same, so a table's last trace says
-    which table it is, and its earlier ones which tables it was made of."""
+    """The IDs touched by one change to a table.
+
+    Compared by identity: a table's last change identifies it, and the earlier ones identify its ancestors.
+    """
 
     __slots__ = ("keys", "total")
 
     def __init__(self, keys: Iterable[str] = (), before: int = 0) -> None:
         self.keys = frozenset(keys)
         self.total = before + len(self.keys)
-        """Ids touched by it and all before it."""
+        """Cumulative number of IDs touched by this and all earlier changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Table(Generic[O]):
-    """Objects of one kind by id."""
+    """Objects of one kind, by ID."""
 
     rows: Mapping[str, O] = field(default_factory=dict)
     history: tuple[TableChange, ...] = field(
         default_factory=lambda: (TableChange(),), compare=False, repr=False
     )
-    """The last changes that made it, oldest first. Nothing but a shorter way for `differing`."""
+    """Recent changes, oldest first. Used only to speed up `changed_ids`."""
 
     def get(self, key: str) -> O | None:
-        """The object with that full id."""
+        """Return the object with this full ID, or None."""
         return self.rows.get(key)
 
     def __getitem__(self, key: str) -> O:
@@ -56,12 +55,12 @@ class Table(Generic[O]):
         return len(self.rows)
 
     def __iter__(self) -> Iterator[O]:
-        """Objects by id."""
+        """Iterate over the objects in ID order."""
         rows = self.rows
         return (rows[key] for key in sorted(rows))
 
     def with_rows(self, rows: Mapping[str, O], keys: Iterable[str]) -> Table[O]:
-        """The table with other rows, of which only those of the keys may differ."""
+        """Return a table with new `rows`, which may differ from the current ones only at `keys`."""
         history = self.history
         if len(history) >= MAX_HISTORY or history[-1].total - history[0].total > MAX_HISTORY_KEYS:
             history = history[len(history) // 2 :]
@@ -69,8 +68,11 @@ class Table(Generic[O]):
 
 
 def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
-    """Ids of all objects that are not the same in both tables, and maybe of some that are. Costs what was
-    changed since the table that both were made of, if that is not long ago, else what they hold."""
+    """Return a superset of the IDs whose objects differ between the two tables.
+
+    The cost is proportional to the changes since their common ancestor if it is still in the history, and
+    otherwise to the size of the tables.
+    """
     if old is new:
         return set()
     touched: set[str] = set()
@@ -79,7 +81,7 @@ def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
         old_change, new_change = old.history[old_position], new.history[new_position]
         if old_change is new_change:
             return touched
-        # Totals grow with each trace. So of two different ones the one with more is in its own table alone.
+        # Totals grow along a history, so the change with the larger total cannot be a common ancestor.
         if old_change.total >= new_change.total:
             touched |= old_change.keys
             old_position -= 1

@@ -1,1 +1,1 @@
-"""Bytes and texts that others choose, against everything that reads them; see docs/reference/testing.md."""
+"""Fuzz tests of every parser of untrusted input; see docs/reference/testing.md."""

@@ -1,10 +1,10 @@
-"""The long campaign: all targets in turn, with fresh seeds, until the budget is spent or one of them fails.
+"""The long fuzzing campaign: runs all targets with fresh seeds until time runs out or one fails.
 
-python -m tests.fuzz --seconds 600 --seed 1          everything
-python -m tests.fuzz --seconds 60 --only join        the targets whose name holds "join"
-python -m tests.fuzz --replay 1017 --only wire_values --examples 2000    one round again
+    python -m tests.fuzz --seconds 600 --seed 1          all targets
+    python -m tests.fuzz --seconds 60 --only join        targets whose name contains "join"
+    python -m tests.fuzz --replay 1017 --only wire_values --examples 2000    replay one round
 
-A failing round prints the smallest input found and how to play it again; the exit code is 1.
+A failing round prints the minimal input and the replay command, and exits with status 1.
 """
 
 from __future__ import annotations

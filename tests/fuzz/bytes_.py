@@ -1,7 +1,4 @@
-"""Strategies for hostile bytes: msgpack of every form, JSON as others spell it, damage to what was good.
-
-What does not belong here: what the readers of these bytes promise (targets.py).
-"""
+"""Hypothesis strategies for malformed input: every msgpack format, unusual JSON and corrupted valid data."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ PLAIN = st.recursive(
     ),
     max_leaves=20,
 )
-"""Everything that a body of the wire may hold."""
+"""Every value that an RPC body may contain."""
 
 BODIES = st.dictionaries(st.text(st.characters(exclude_categories=("Cs",)), max_size=10), PLAIN, max_size=6)
 
@@ -43,11 +40,11 @@ _SCALARS_OF = {
 
 
 def of(kind: Any) -> st.SearchStrategy[Any]:
-    """Values of a type of the model: structs with every field drawn, and what they are made of."""
+    """Return a strategy for a model type, drawing every field of each struct recursively."""
     if kind in _SCALARS_OF:
         return _SCALARS_OF[kind]
     origin, parts = get_origin(kind), get_args(kind)
-    if origin is Annotated:  # what it may not be is drawn, too
+    if origin is Annotated:  # also draw values outside the constraints
         return of(parts[0])
     if origin in (Union, types.UnionType):
         return st.one_of(*map(of, parts))
@@ -68,7 +65,7 @@ def of(kind: Any) -> st.SearchStrategy[Any]:
 
 _LENGTHS = st.sampled_from([0, 1, 2, 31, 255, 65_535, 2**24, 2**31 - 1, 2**31, 2**32 - 1])
 _HEADS = st.one_of(
-    # Containers and texts that promise more than they hold, in each form that has a length.
+    # Containers and strings whose declared length exceeds their content, in every length format.
     st.builds(
         lambda kind, length: bytes([kind]) + struct.pack(">I", length),
         st.sampled_from([0xDD, 0xDF, 0xDB, 0xC6, 0xC9]),
@@ -82,7 +79,7 @@ _HEADS = st.one_of(
     st.builds(
         lambda kind, length: bytes([kind, length & 0xFF]), st.sampled_from([0xD9, 0xC4, 0xC7]), _LENGTHS
     ),
-    # Extensions, of which timestamps (-1) are the one that libraries know.
+    # Extension types. Libraries decode only the timestamp (-1).
     st.builds(
         lambda form, code, data: form[0] + code + data[: form[1]],
         st.sampled_from(
@@ -106,7 +103,7 @@ MSGPACK_LIKE = st.one_of(
 
 @st.composite
 def damaged(draw: st.DrawFn, good: bytes) -> bytes:
-    """The bytes with a few changes: flipped, cut out, doubled, inserted, cut off."""
+    """Apply a few mutations to `good`: flip, delete, duplicate, insert or truncate."""
     data = bytearray(good)
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, max(0, len(data) - 1)))
@@ -127,7 +124,7 @@ def damaged(draw: st.DrawFn, good: bytes) -> bytes:
 
 
 def packed(values: st.SearchStrategy[Any]) -> st.SearchStrategy[bytes]:
-    """Msgpack of the values, whole and damaged, and what only looks like msgpack."""
+    """Return a strategy for intact and corrupted msgpack of `values`, and for msgpack-like bytes."""
     good = values.map(lambda value: bytes(msgpack.packb(value)))
     return st.one_of(good, good.flatmap(damaged), MSGPACK_LIKE, st.binary(max_size=200))
 
@@ -163,12 +160,12 @@ JSON_TEXTS = st.recursive(
     _SCALARS,
     lambda inner: st.one_of(
         st.lists(inner, max_size=4).map(lambda items: "[" + ",".join(items) + "]"),
-        # Pairs and not a dict: keys may come twice.
+        # Pairs instead of a dict, to allow duplicate keys.
         st.lists(st.tuples(_WORDS | st.text(max_size=5), inner), max_size=6).map(_object),
     ),
     max_leaves=25,
 )
-"""JSON as text, valid or nearly so, with the words of our specs."""
+"""Valid or nearly valid JSON text that uses the specs' field names."""
 
 JSON_BYTES = st.one_of(
     JSON_TEXTS.map(lambda text: text.encode("utf-8", "surrogatepass")),

@@ -1,4 +1,4 @@
-"""One round of a target: hypothesis with a seed, a clock on every example and a bound on its memory."""
+"""Runs one round of a fuzz target, with CPU time and memory limits on each example."""
 
 from __future__ import annotations
 
@@ -6,19 +6,22 @@ import time
 import tracemalloc
 from typing import Any
 
-from hypothesis import HealthCheck, Phase, seed, settings
-from hypothesis import given as drawn
+from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from tests.fuzz.targets import Target
 
 SLOWEST = 2.0
-"""CPU seconds for one input. Far above what any needs (milliseconds), far below a hang."""
+"""CPU seconds allowed per input. Normal inputs take milliseconds."""
 MOST = 32 * 1024 * 1024
-"""Bytes for one input, of some thousands at most: a small text may not become a large object."""
+"""Bytes of memory allowed per input. Inputs are a few kilobytes at most and must not expand into large
+objects.
+"""
 
 
 def play(target: Target, examples: int, number: int | None = None) -> None:
-    """Run the target; the same examples each time, unless a seed is given. Raises what the check raises."""
+    """Run a target, with fixed examples unless the seed `number` is given. Raises whatever the check
+    raises.
+    """
 
     def once(value: Any) -> None:
         tracemalloc.reset_peak()
@@ -37,7 +40,7 @@ def play(target: Target, examples: int, number: int | None = None) -> None:
         phases=(Phase.generate, Phase.shrink),
         suppress_health_check=list(HealthCheck),
         print_blob=False,
-    )(drawn(target.strategy)(once))
+    )(given(target.strategy)(once))
     if number is not None:
         run = seed(number)(run)
     tracemalloc.start()

@@ -1,8 +1,7 @@
-"""What reads bytes and texts of others, and what each reader promises.
+"""Fuzz targets: the parsers of untrusted input and their contracts.
 
-A target is a strategy and a check. The check may raise nothing: it catches the exceptions that the reader
-declares, and asserts what holds of everything it let through. What does not belong here: how often they run
-(test_fuzz.py in CI, __main__.py for as long as one likes).
+A target is a strategy and a check. The check catches the parser's declared exceptions and asserts properties
+of any accepted input; any other exception is a failure.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ PLAIN_TYPES = (type(None), bool, int, float, str, bytes)
 
 @dataclass(frozen=True)
 class Target:
-    """`check` is given what `strategy` draws."""
+    """A strategy, and a check that is called with each value drawn from it."""
 
     name: str
     strategy: st.SearchStrategy[Any]
@@ -83,7 +82,7 @@ def target(strategy: st.SearchStrategy[Any]) -> Callable[[Callable[[Any], None]]
 
 
 def is_plain(value: Any) -> bool:
-    """Whether it is of the types that bodies are promised to have."""
+    """Return whether `value` contains only the types allowed in an RPC body."""
     if isinstance(value, list | tuple):
         return all(map(is_plain, value))
     if isinstance(value, dict):
@@ -91,7 +90,7 @@ def is_plain(value: Any) -> bool:
     return type(value) in PLAIN_TYPES
 
 
-# ------------------------------------------------------------ the wire
+# ---- RPC transport
 
 
 @target(packed(PLAIN))
@@ -134,7 +133,7 @@ def wire_addresses(text: str) -> None:
     assert 0 <= port < 65536
 
 
-# ------------------------------------------------------------ raft
+# ---- Raft
 
 _NUMBERS = st.integers(-1, 3) | st.sampled_from([2**62 - 1, 2**62, 2**64 - 1])
 _FIELDS = {name: dict(fields) for name, fields in raft_messages.SCHEMAS.items()}
@@ -173,12 +172,12 @@ def _file() -> bytes:
 
 @target(damaged(_file()) | st.binary(max_size=600))
 def raft_frames(data: bytes) -> None:
-    """What is read of a damaged file is a true beginning of what was written, or it is refused."""
+    """A corrupt file is either rejected or yields a prefix of what was written."""
     try:
         for number, payload, _ in read_frames(data, PlaintextEncryptor(), _CONTEXT, file_name="file"):
             assert payload == _PAYLOADS[number]
     except CorruptError as error:
-        assert "file is damaged" in str(error)
+        assert "file is corrupt" in str(error)
 
 
 _RECORDS = st.lists(
@@ -244,7 +243,7 @@ def raft_memberships(entry: bytes) -> None:
         assert Membership.from_entry(found.to_entry()) == found
 
 
-# ------------------------------------------------------------ the model
+# ---- model
 
 _COMMANDS = of(AnyCommand)
 _UP = of(messages.AgentMessage)
@@ -281,7 +280,7 @@ def _state(parts: list[serialization.SnapshotChunk]) -> bytes:
 
 @target(st.lists(of(serialization.SnapshotChunk), max_size=3).map(_state).flatmap(damaged) | MSGPACK_LIKE)
 def states(data: bytes) -> None:
-    """A world that can be read is written as it was read."""
+    """Any state that loads survives a round trip."""
     try:
         found = serialization.save(serialization.load(data))
     except codec.CodecError:
@@ -303,7 +302,7 @@ def messages_down_round_trip(message: Any) -> None:
 
 @st.composite
 def _bent(draw: st.DrawFn) -> dict[str, Any]:
-    """A message's body with one of its fields, or one inside them, replaced by anything."""
+    """Draw a message body with one field, possibly nested, replaced by an arbitrary value."""
     body: dict[str, Any] = messages.to_body(draw(_UP | _DOWN | of(messages.Hello)))
     inner: Any = body
     for _ in range(draw(st.integers(0, 2))):
@@ -340,7 +339,7 @@ def stored_specs(text: str) -> None:
             continue
 
 
-# ------------------------------------------------------------ trust
+# ---- PKI
 
 _AUTHORITY = ca.CertificateAuthority.create(1_700_000_000_000_000_000)
 _KEY, _CSR = identity.make_key_and_csr()
@@ -420,10 +419,10 @@ def join_tokens(text: str) -> None:
         assert _TOKENS[role] == text
     except TokenError as error:
         assert "\n" not in str(error)
-        assert len(text) < 20 or text not in str(error)  # what is shorter may be in any sentence
+        assert len(text) < 20 or text not in str(error)  # shorter text may occur in the message by chance
 
 
-# ------------------------------------------------------------ the API
+# ---- API
 
 
 @target(JSON_BYTES)
@@ -503,7 +502,7 @@ def front_door(parts: tuple[bytes, list[tuple[bytes, bytes]]]) -> None:
     is_cluster_request("GET", line.decode("latin-1"))
 
 
-# ------------------------------------------------------------ the command line
+# ---- CLI
 
 _FLAG_WORDS = st.sampled_from(
     ["type=bind", "source=/a", "target=/b", "readonly", "ro=1", "bind-propagation=rprivate", "tmpfs-size=1g",
@@ -527,7 +526,9 @@ _KINDS = [
 
 @target(_FLAG_TEXTS)
 def command_line_values(text: str) -> None:
-    """Every kind of flag value: a sentence or what JSON can carry, within 64 bits where it is a number."""
+    """Every flag parser returns an error message or a JSON-serializable value whose numbers fit in 64
+    bits.
+    """
     for name, kind in _KINDS:
         try:
             found = kind.parse(text)
@@ -566,12 +567,12 @@ def ports_round_trip(parts: tuple[int, int, str]) -> None:
     assert long == short
 
 
-# ------------------------------------------------------------ the machine
+# ---- host
 
 
 @target(JSON_TEXTS)
 def engine_configurations(text: str) -> None:
-    """Installing keeps every other key of daemon.json, or refuses."""
+    """Installation either preserves all other keys of daemon.json or fails."""
     files = {installation.DAEMON_JSON: text}
     machine = installation.Machine(
         kernel="6.1", systemd=True, python="/p", engine_unit="dockerd", files=files
@@ -600,7 +601,7 @@ def rule_sets(text: str) -> None:
         assert f"chain {name} {{" in text
 
 
-# ------------------------------------------------------------ Compose files
+# ---- Compose files
 
 
 def _joined(*pieces: str) -> st.SearchStrategy[str]:

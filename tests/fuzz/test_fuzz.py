@@ -1,4 +1,4 @@
-"""Every reader of other people's bytes, on the same few hundred inputs each time."""
+"""Runs every fuzz target on a fixed set of a few hundred inputs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MIB = 1024 * 1024
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
 @pytest.mark.slow
-def test_only_declared_refusals_and_true_round_trips(target: Target) -> None:
+def test_target_meets_contract(target: Target) -> None:
     play(target, EXAMPLES)
 
 
@@ -37,7 +37,7 @@ BOMBS = {
 
 
 @pytest.mark.parametrize("name", BOMBS)
-def test_lengths_that_lie_cost_nothing(name: str) -> None:
+def test_oversized_declared_lengths_are_cheap(name: str) -> None:
     tracemalloc.start()
     with pytest.raises(codec.FrameError):
         codec.unpack(BOMBS[name])
@@ -51,16 +51,15 @@ def test_lengths_that_lie_cost_nothing(name: str) -> None:
     [b"\xd6", b"\xd7", b"\xc7\x04", b"\xc7\x08", b"\xc7\x0c", b"\xc8\x00\x04", b"\xc9\x00\x00\x00\x08"],
     ids=bytes.hex,
 )
-def test_no_form_of_a_timestamp_passes(head: bytes) -> None:
+def test_msgpack_timestamps_are_rejected(head: bytes) -> None:
     size = int.from_bytes(head[1:], "big") or {b"\xd6": 4, b"\xd7": 8}[head]
     for around in (b"", b"\x91", b"\x81\xa1a", b"\x92\x01"):
         with pytest.raises(codec.FrameError):
             codec.unpack(around + head + b"\xff" + bytes(size))
 
 
-def test_many_small_items_are_not_walked_through_in_python() -> None:
-    """With the first bytes of a timestamp among them, they held a manager's event loop up for as long as ten times as
-    many without."""
+def test_many_small_items_are_not_scanned_in_python() -> None:
+    """Bytes that resemble a timestamp header must not trigger a slow path that stalls the event loop."""
     data = b"\x92\xdd\x00\x00\xff\x00" + b"\x01" * 0xFF00 + b"\xc4\x02\xd6\xff"
     calls: list[str] = []
     sys.setprofile(lambda frame, event, _: calls.append(event))
@@ -82,7 +81,7 @@ def test_many_small_items_are_not_walked_through_in_python() -> None:
     ],
     ids=["brackets", "objects", "digits", "lists"],
 )
-def test_a_mebibyte_of_json_costs_little(data: bytes) -> None:
+def test_one_mebibyte_of_json_is_cheap(data: bytes) -> None:
     tracemalloc.start()
     try:
         api_body.parse_object(data)
@@ -93,6 +92,6 @@ def test_a_mebibyte_of_json_costs_little(data: bytes) -> None:
     assert held < 64 * MIB
 
 
-def test_a_spec_with_a_number_of_thousands_of_digits_is_refused() -> None:
-    with pytest.raises(InvalidArgument, match="not JSON"):
+def test_spec_with_huge_number_is_rejected() -> None:
+    with pytest.raises(InvalidArgument, match="not valid JSON"):
         service_view("9" * 5000)

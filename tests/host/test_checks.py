@@ -38,7 +38,7 @@ def manager(total: int = 3, reachable: int = 3, error: str = "") -> Observed:
     )  # fmt: skip
 
 
-def test_a_fit_machine_passes_before_and_after_joining() -> None:
+def test_healthy_host_passes_before_and_after_joining() -> None:
     before = ["daemon", "engine", "docker swarm", "kernel", "ports", "disk", "clock"]
     assert [(finding.check, finding.status) for finding in findings(OUTSIDE)] == [
         (check, "ok") for check in before
@@ -70,7 +70,12 @@ def test_a_fit_machine_passes_before_and_after_joining() -> None:
             "leave",
         ),
         (replace(OUTSIDE, engine=None, engine_error=DENIED), "engine", "error", "join the group docker"),
-        (replace(OUTSIDE, engine_config_error="not valid JSON"), "engine", "error", "next start"),
+        (
+            replace(OUTSIDE, engine_config_error="not valid JSON"),
+            "engine",
+            "error",
+            "before the Engine restarts",
+        ),
         (replace(OUTSIDE, kernel="4.19.0"), "kernel", "error", "5.10"),
         (replace(OUTSIDE, libnftables=False), "kernel", "error", "libnftables1"),
         (replace(OUTSIDE, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),
@@ -102,7 +107,7 @@ def test_each_problem_is_found_and_names_its_fix(seen: Observed, check: str, sta
     assert words in f"{found.message} {found.fix}"
 
 
-def test_real_ports_are_seen_and_tried() -> None:
+def test_real_ports_are_detected_and_probed() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]

@@ -116,11 +116,14 @@ def test_a_users_own_context_of_that_name_is_left_alone() -> None:
             replace(BARE, files={UNIT: "ExecStart=/usr/bin/env swarmpy daemon --state-dir /srv/s\n"}),
             "--state-dir /srv/s",
         ),
-        (replace(BARE, files={UNIT: PACKAGED.replace("$SWARMPY_OPTS", "$SWARMPY_OPTS -x")}), r"own \(-x\)"),
+        (
+            replace(BARE, files={UNIT: PACKAGED.replace("$SWARMPY_OPTS", "$SWARMPY_OPTS -x")}),
+            r"custom options to the daemon \(-x\)",
+        ),
         (replace(BARE, files={RECORD: "{"}), "is damaged"),
     ],
 )
-def test_what_stands_in_the_way_is_refused(machine: Machine, message: str) -> None:
+def test_unmet_preconditions_are_rejected(machine: Machine, message: str) -> None:
     with pytest.raises(InstallError, match=message):
         install(machine, PACKAGED)
 
@@ -150,7 +153,7 @@ def test_writing_follows_a_link_and_keeps_the_mode(tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == ["link", "real"]
 
 
-def test_a_folder_with_files_is_not_removed(tmp_path: Path) -> None:
+def test_non_empty_directory_is_not_removed(tmp_path: Path) -> None:
     (tmp_path / "data").touch()
     Remove(tmp_path).apply()
     assert (tmp_path / "data").exists()

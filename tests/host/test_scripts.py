@@ -86,7 +86,7 @@ def test_a_bad_setting_is_refused_by_name(tmp_path: Path, name: str, value: str)
 )
 def test_install_sh_stops_before_changing_anything(tmp_path, os_release, before, arguments, message) -> None:
     (tmp_path / "os-release").write_text(os_release)
-    # Should a check let it pass, it ends at the first step that would change the machine.
+    # If a check wrongly passes, the script exits at the first step that would change the host.
     script = f'source "{INSTALL}"; OS_RELEASE={tmp_path}/os-release; install_packages() {{ exit 99; }}\n{before}\nmain "$@"'
     done = subprocess.run(
         ["bash", "-c", script, "install.sh", *(arguments or [ROOT])],

@@ -1,4 +1,4 @@
-"""What nodes of different versions understand of each other."""
+"""Codec compatibility between nodes of different versions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarmpy.model.objects import Attachment
 
 
 def assignments(**more: Any) -> dict[str, Any]:
-    """One task with one place in a network, and further fields everywhere."""
+    """Build an assignments body with one attached task, adding the fields in `more` at every level."""
     task = m.AssignedTask(
         id="t", service_id="s", service_name="web", slot=1, node_id="n", template="{}", endpoint="{}",
         desired=TaskState.RUNNING, networks=(Attachment(network_id="front"),),
@@ -25,7 +25,7 @@ def assignments(**more: Any) -> dict[str, Any]:
     return body
 
 
-def test_what_is_not_known_is_left_out_of_messages() -> None:
+def test_unknown_message_fields_are_ignored() -> None:
     assert m.decode_leader_message(assignments(mood="fine")) == m.decode_leader_message(assignments())
     assert m.decode_leader_message({"type": "wink"}) is None
     assert m.decode_agent_message({"type": "wink", "seq": "one"}) is None
@@ -34,12 +34,12 @@ def test_what_is_not_known_is_left_out_of_messages() -> None:
 @pytest.mark.parametrize(
     "body", [{}, {"type": 3}, {"type": "beat"}, {"type": "beat", "seq": "one", "mood": 1}]
 )
-def test_what_is_known_is_still_checked(body: dict[str, Any]) -> None:
+def test_known_message_fields_are_type_checked(body: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"\$|type|seq"):
         m.decode_agent_message(body)
 
 
-def test_a_command_is_carried_out_whole_or_not_at_all() -> None:
+def test_command_with_unknown_field_is_rejected() -> None:
     plain = CreateService(id="s", spec="{}")
     assert decode_command(codec.encode(plain)) == plain
     asked = {"type": "create-service", "id": "s", "spec": "{}", "mood": "fine"}

@@ -1,4 +1,4 @@
-"""Ids, the lifecycle's table, specs and the codec."""
+"""IDs, task state transitions, specs and the codec."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ is_id = re.compile("[0-9a-z]{25}").fullmatch
 
 
 @given(st.binary(min_size=17, max_size=17))
-def test_ids_have_dockers_shape(entropy):
+def test_ids_have_docker_format(entropy):
     made = ids.random_id(lambda count: entropy[:count])
     assert is_id(made)
     assert len(made) == 25
 
 
 @given(st.lists(st.one_of(st.text(), st.integers()), min_size=1))
-def test_derived_ids_are_ids_and_repeat(parts):
+def test_derived_ids_are_valid_and_deterministic(parts):
     assert ids.derive_id(*parts) == ids.derive_id(*parts)
     assert is_id(ids.derive_id(*parts))
 
 
 @given(st.integers(0, 50), st.lists(st.one_of(st.text(), st.integers()), min_size=1))
-def test_many_derived_ids_are_as_many_different_ones(count, parts):
+def test_derive_ids_returns_distinct_ids(count, parts):
     made = ids.derive_ids(count, *parts)
     assert all(map(is_id, made))
     assert len(set(made)) == count
@@ -40,11 +40,11 @@ def test_many_derived_ids_are_as_many_different_ones(count, parts):
 
 
 @given(st.integers(0, 1 << 130))
-def test_base36_is_base_36(number):
+def test_base36_round_trips(number):
     assert int(ids.base36(number), 36) == number
 
 
-def test_observed_states_only_grow():
+def test_observed_states_only_increase():
     for state, following in TRANSITIONS.items():
         assert all(later > state for later in following)
     assert set(TRANSITIONS) == set(TaskState)
@@ -55,12 +55,12 @@ def test_observed_states_only_grow():
     assert is_valid_transition(TaskState.ASSIGNED, TaskState.RUNNING)
 
 
-def test_every_end_can_be_reached_from_every_state_before():
+def test_terminal_states_are_reachable_from_earlier_states():
     for state in (TaskState.ASSIGNED, TaskState.PREPARING, TaskState.RUNNING):
         assert TRANSITIONS[state] >= TERMINAL
 
 
-def test_words():
+def test_api_names():
     assert lifecycle.STATE_BY_NAME["running"] is TaskState.RUNNING
     assert [item.api_name for item in lifecycle.NodeState] == ["unknown", "ready", "disconnected", "down"]
 
@@ -74,7 +74,7 @@ def test_objects_round_trip(item):
     assert KINDS[kind_of(item)] is type(item)
 
 
-def test_the_codec_names_the_path():
+def test_codec_error_includes_path():
     with pytest.raises(codec.CodecError, match=r"\$.slot"):
         codec.decode(
             Task,
@@ -82,7 +82,7 @@ def test_the_codec_names_the_path():
         )
 
 
-def test_defaults_are_swarms():
+def test_defaults_match_swarm():
     spec = service_view('{"Name":"web"}')
     assert (spec.replicas, spec.is_global) == (1, False)
     assert (spec.update.parallelism, spec.update.order, spec.update.failure_action) == (
@@ -102,7 +102,7 @@ def test_defaults_are_swarms():
     assert node_view("{}").availability == "active"
 
 
-def test_nulls_mean_absent_and_unknown_fields_are_no_matter():
+def test_nulls_and_unknown_fields_are_ignored():
     text = '{"Name":"web","UpdateConfig":null,"New":{"a":1},"TaskTemplate":{"ContainerSpec":{"Image":"a","Env":null}}}'
     assert service_view(text).task_template.container.image == "a"
 
@@ -113,15 +113,15 @@ def test_nulls_mean_absent_and_unknown_fields_are_no_matter():
         ('{"Name":1}', r"\$.Name"),
         ('{"Mode":{"Replicated":{"Replicas":"3"}}}', r"\$.Mode.Replicated.Replicas"),
         ('{"TaskTemplate":{"ContainerSpec":{"Mounts":[{"ReadOnly":"yes"}]}}}', r"Mounts\[0\].ReadOnly"),
-        ("{", "not JSON"),
+        ("{", "not valid JSON"),
     ],
 )
-def test_wrong_types_are_refused_with_their_path(text, path):
+def test_wrong_type_error_includes_path(text, path):
     with pytest.raises(InvalidArgument, match=path):
         service_view(text)
 
 
-def test_names_of_fields_are_dockers():
+def test_field_names_match_docker():
     view = template_view(json.dumps({
         "Resources": {"Reservations": {"NanoCPUs": 1, "MemoryBytes": 2}}, "LogDriver": {"Name": "x"},
         "Placement": {"Platforms": [{"OS": "linux"}]}, "ContainerSpec": {"TTY": True, "DNSConfig": {"Search": ["a"]}},
@@ -133,11 +133,11 @@ def test_names_of_fields_are_dockers():
     )  # fmt: skip
 
 
-def test_compact_keeps_order_and_unicode():
+def test_compact_json_preserves_order_and_unicode():
     assert compact_json({"b": 1, "a": "é"}) == '{"b":1,"a":"é"}'
 
 
-def test_refusals_travel_by_name():
+def test_errors_round_trip_by_name():
     for kind in ClusterError.__subclasses__():
         again = error_from_name(kind.__name__, "why")
         assert type(again) is kind
@@ -150,12 +150,12 @@ def test_refusals_travel_by_name():
     (("ContainerSpec", "StopGracePeriod"), 2**63), (("Resources", "Limits", "NanoCPUs"), 2**63),
     (("Resources", "Reservations", "MemoryBytes"), 2**64 - 1), (("Unknown", "Number"), 2**64),
 ])  # fmt: skip
-def test_numbers_that_go_has_no_room_for_are_refused(path, value):
-    """Once stored, one of them made every `docker service ls` fail."""
+def test_numbers_outside_go_range_are_rejected(path, value):
+    """Storing such a number would break every `docker service ls`."""
     template = {"ContainerSpec": {"Image": "app:1"}}
     part = template
     for key in path[:-1]:
         part = part.setdefault(key, {})
     part[path[-1]] = value
-    with pytest.raises(InvalidArgument, match=r"Expected `int`|more than 64 bits"):
+    with pytest.raises(InvalidArgument, match=r"Expected `int`|does not fit in 64 bits"):
         service_view(json.dumps({"Name": "web", "TaskTemplate": template}))

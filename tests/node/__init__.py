@@ -1,1 +1,1 @@
-"""Tests of a node's life."""
+"""Tests of the node lifecycle."""

@@ -1,11 +1,9 @@
-"""Damage to anything that a manager keeps on its disk is noticed: `python -m tests.node.corruption --count 2000`.
+"""Checks that corruption of a manager's files is detected: `python -m tests.node.corruption --count 2000`.
 
-Journal, snapshot, data key, identity, membership record, the agent's tasks and networks, each written by the code that
-writes it. One file is damaged and all are read again: each must come back as it was, or not at all. The journal's last
-write is left alone, and the journal is not cut: no file can tell that from a write that was never finished
-(docs/reference/reliability.md).
-
-What belongs here: damage and judging. What does not: how a node goes on (tests/node/test_broken_log.py, tests/faults).
+The journal, snapshot, data key, identity, membership record and the agent's tasks and networks are written by
+the production code. One file is corrupted and all are read back: each must be unchanged or rejected. The
+journal is not truncated and its last write is not corrupted, because that is indistinguishable from a torn
+write (docs/reference/reliability.md).
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from swarmpy.adapters.raft.entries import REGULAR
 from swarmpy.adapters.raft.storage.frames import CorruptError
 from swarmpy.adapters.raft.storage.journal import Journal
 from swarmpy.adapters.raft.storage.store import LogStore
-from swarmpy.agent import journal as memory
+from swarmpy.agent import journal as agent_journal
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network_tables import Endpoint, NetworkTable
@@ -39,13 +37,13 @@ from tests.report import RELIABILITY, Report, flag
 NOW = 1_700_000_000_000_000_000
 PAGE = 512
 NOTICED = (CorruptError, PkiError, ValueError, OSError)
-NOTHING = (memory.SavedState(), memory.SavedNetworks())
-"""What the agent takes for forgotten: it is told again."""
+NOTHING = (agent_journal.SavedState(), agent_journal.SavedNetworks())
+"""The agent's empty state, which it falls back to. The leader then resends everything."""
 
 Content = dict[str, object]
-"""What each reader gave; an exception's sentence where it refused."""
+"""Each reader's result, or the exception that it raised."""
 Damage = Callable[[bytearray, random.Random, int], None]
-"""To so many of the first bytes."""
+"""Corrupts the data within its first `end` bytes."""
 
 
 def _bit(data: bytearray, rng: random.Random, end: int) -> None:
@@ -69,7 +67,7 @@ def _noise(data: bytearray, rng: random.Random, end: int) -> None:
 
 
 def _moved(data: bytearray, rng: random.Random, end: int) -> None:
-    """One part in the place of another."""
+    """Copy one range over another."""
     size = rng.randint(1, min(PAGE, end))
     source, target = rng.randrange(end - size + 1), rng.randrange(end - size + 1)
     data[target : target + size] = data[source : source + size]
@@ -91,7 +89,7 @@ KINDS: dict[str, Damage] = {
 
 
 class Disk:
-    """A manager's, whole."""
+    """A manager's intact disk."""
 
     def __init__(self) -> None:
         written, _ = with_snapshot()
@@ -108,14 +106,16 @@ class Disk:
             managers=(("m1", "192.0.2.1:2377"), ("m2", "192.0.2.2:2377")), has_log=True,
         ))  # fmt: skip
         tasks = tuple(
-            memory.SavedTask(
+            agent_journal.SavedTask(
                 AssignedTask(id=f"t{n}", service_id="s1", service_name="web", slot=n, node_id="m1",
                          template='{"ContainerSpec":{"Image":"web:1"}}', endpoint="{}", desired=TaskState.RUNNING),
                 TaskStatus(state=TaskState.RUNNING, at=NOW, message="started"),
             )
             for n in range(5)
         )  # fmt: skip
-        memory.save(disk, memory.SavedState(tasks=tasks, managers=(ManagerPeer("m2", "192.0.2.2:2377"),)))
+        agent_journal.save(
+            disk, agent_journal.SavedState(tasks=tasks, managers=(ManagerPeer("m2", "192.0.2.2:2377"),))
+        )
         ends = tuple(
             Endpoint(id=f"t{n}", name=f"web.{n}", service_id="s1", node_id="m1", vtep="192.0.2.1",
                      mac=f"02:00:00:00:00:0{n}", addresses=(f"10.0.1.{n + 3}",), serving=True)
@@ -123,12 +123,14 @@ class Disk:
         )  # fmt: skip
         table = NetworkTable(id="n1", name="front", vni=4097, mtu=1450, subnets=("10.0.1.0/24",),
                       gateways=("10.0.1.1/24",), endpoints=ends)  # fmt: skip
-        memory.save_networks(disk, memory.SavedNetworks(tables={"n1": table}, probe_key=b"k" * 32))
+        agent_journal.save_networks(
+            disk, agent_journal.SavedNetworks(tables={"n1": table}, probe_key=b"k" * 32)
+        )
         self.whole = read(self.platter)
         self.paths = sorted(self.platter.live)
 
     def _go_on(self, store: LogStore) -> dict[str, int]:
-        """More writes behind the snapshot; where the last one begins in its file."""
+        """Append entries after the snapshot, and return the offset of the last write in its file."""
         journal = Journal(store.open().image)
         sizes: dict[str, int] = {}
         for number in range(6):
@@ -142,7 +144,7 @@ class Disk:
         return {grown[0]: sizes.get(grown[0], 0)}
 
     def damaged(self, rng: random.Random) -> tuple[str, str, SimStorage]:
-        """(file, kind of damage, the disk with it)."""
+        """Return (file, kind of corruption, corrupted copy of the disk)."""
         while True:
             path, kind = rng.choice(self.paths), rng.choice(list(KINDS))
             journal = path.startswith("raft/journal/")
@@ -158,15 +160,15 @@ class Disk:
 
 
 def read(platter: SimStorage) -> Content:
-    """Everything, by the code that reads it at a start."""
+    """Read every file with the code that reads it at startup."""
     disk = SimDisk(platter)
     readers: dict[str, Callable[[], object]] = {
         "log": lambda: _log(LogStore(disk, "raft", AesGcmEncryptor(KEY), "m1")),
         "key": lambda: DataKeys.load(disk),
         "identity": lambda: _checked(NodeIdentity.load(disk, DataKeys.load(disk).encryptor())),
         "record": lambda: record.load(disk),
-        "tasks": lambda: memory.load(disk),
-        "networks": lambda: memory.load_networks(disk),
+        "tasks": lambda: agent_journal.load(disk),
+        "networks": lambda: agent_journal.load_networks(disk),
     }
     found: Content = {}
     for name, reader in readers.items():
@@ -189,7 +191,9 @@ def _checked(identity: NodeIdentity) -> NodeIdentity:
 
 
 def outcome(whole: Content, found: Content) -> str:
-    """`detected`, `benign` (the damage hit what counts for nothing), or what was served that should not."""
+    """Return "detected", "benign" (only unused bytes changed), or a description of the corrupt data
+    served.
+    """
     noticed = False
     for name, content in whole.items():
         if isinstance(found[name], Exception) or (found[name] in NOTHING and content not in NOTHING):
@@ -200,7 +204,7 @@ def outcome(whole: Content, found: Content) -> str:
 
 
 def campaign(count: int, seed: int) -> tuple[Counter[tuple[str, str]], list[str]]:
-    """(outcomes by file and kind of outcome, what was served)."""
+    """Return (counts by file and outcome, descriptions of corrupt data served)."""
     rng, disk = random.Random(seed), Disk()
     counted, wrong = Counter[tuple[str, str]](), list[str]()
     for number in range(count):
@@ -213,7 +217,7 @@ def campaign(count: int, seed: int) -> tuple[Counter[tuple[str, str]], list[str]
 
 
 def main(argv: list[str]) -> int:
-    """Play it; 0 if all damage was noticed or harmless."""
+    """Run the campaign. Returns 0 if all corruption was detected or harmless."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.node.corruption", description=(__doc__ or "").splitlines()[0]
     )

@@ -1,7 +1,7 @@
-"""What a machine with a small disk is told that asks to be a node: `python -m tests.node.small_disk FOLDER`, in
-a mount namespace of its own. FOLDER becomes a tmpfs that goes away with the process.
+"""Runs the preflight checks on a small disk: `python -m tests.node.small_disk DIRECTORY`.
 
-Prints a JSON object: the sentence for each state of the disk.
+Run it in a private mount namespace, since it mounts a tmpfs on DIRECTORY. Prints a JSON object with the error
+message for each disk state.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ async def message(tools: SystemDependencies) -> str:
 
 
 async def manage(tools: SystemDependencies) -> None:
-    """Be a manager for a while, whose log takes some megabytes."""
+    """Run a Raft log until it holds a few megabytes."""
     encryptor, transport = tools.make_encryptor(create=True), FakeWire(Network(1), "a")
     log = tools.make_log(
         "a", "a:2377", transport, ListMachine(), encryptor, bootstrap=True, on_empty_log=lambda: None
@@ -59,7 +59,7 @@ async def main(directory: str) -> None:
     ballast.unlink()
     mount("remount", "ro")
     said["read-only"] = await message(tools)
-    assert os.listdir(directory) == [], "a trial leaves nothing behind"
+    assert os.listdir(directory) == [], "the check must leave no files"
     tools.disk.close()
     print(json.dumps(said))
 

@@ -1,4 +1,4 @@
-"""What a machine that has got another address listens on and tells others."""
+"""Resolution of the listen and advertise addresses, including after an address change."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from swarmpy.node.dependencies import Interface
 EVERY = (Interface("br-up", "192.0.2.1"), Interface("docker0", "172.17.0.1"), Interface("eth0", "192.0.2.2"))
 
 
-def test_an_interface_that_is_called_like_one_of_the_engine_can_be_named_but_is_not_guessed() -> None:
-    """Bridges to the outside were "neither an IP address nor an interface of this machine"."""
+def test_engine_like_interface_can_be_named_but_is_not_detected() -> None:
+    """An uplink bridge may have a name like those of the Engine's bridges."""
     assert resolve_advertise("br-up", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.1", 2377)
     assert resolve_listen("br-up:2400", lambda: EVERY) == ("192.0.2.1", 2400)
     assert resolve_data_path("br-up", lambda: EVERY) == "192.0.2.1"
@@ -22,7 +22,7 @@ def test_an_interface_that_is_called_like_one_of_the_engine_can_be_named_but_is_
 
 
 @pytest.mark.root
-def test_the_machine_tells_every_interface() -> None:
+def test_all_host_interfaces_are_listed() -> None:
     script = 'ip link add br-up type bridge; ip address add 192.0.2.1/24 dev br-up; exec "$0" -c "$1"'
     ask = "from swarmpy.adapters.linux.interfaces import interfaces; print(interfaces())"
     command = ["unshare", "-n", "sh", "-c", script, sys.executable, ask]
@@ -38,10 +38,10 @@ def test_the_machine_tells_every_interface() -> None:
         ("[::]:2377", ["10.0.0.9", "fd00::9"], ("[::]:2377", "[fd00::9]:2377")),
     ],
 )
-def test_it_is_reached_where_it_listens(listening: str, seen: list[str], found: tuple[str, str]) -> None:
+def test_address_after_move(listening: str, seen: list[str], found: tuple[str, str]) -> None:
     assert resolve_after_move(listening, seen) == found
 
 
 @pytest.mark.parametrize("seen", [[], [""], ["10.0.0.9"]])
-def test_where_nobody_would_reach_it_there_is_none(seen: list[str]) -> None:
+def test_no_address_after_move_without_route(seen: list[str]) -> None:
     assert resolve_after_move("[::]:2377", seen) is None

@@ -1,6 +1,6 @@
-"""A manager whose disk is full or damaged: it says so in a sentence, touches no container, and comes back.
+"""A manager with a full or corrupt disk reports the error, leaves containers running and recovers.
 
-Whole nodes in virtual time, on simulated disks and Engines.
+Runs whole nodes in virtual time, on simulated disks and Engines.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ NAME = derive_id("sim service", "web")
 
 
 class Site:
-    """A cluster of which single nodes break, and an operator who looks at it."""
+    """A simulated cluster with helpers to break and inspect individual nodes."""
 
     def __init__(self, managers: int = 1, workers: int = 0, *, seed: int = 5) -> None:
         self.cluster = ClusterScenario(seed, managers=managers, workers=workers, clients=0, faults=[])
@@ -40,7 +40,7 @@ class Site:
             box._program = self.program
 
     async def program(self, box: SimMachine) -> None:
-        """The daemon: it starts, and stays whatever its state is."""
+        """Run the daemon, and keep it running whatever state the node is in."""
         node = Node(SimDependencies(box, self.cluster.settings, self.cluster._instrument_log))
         box.program_state |= {"node": node, "leads": lambda: self.cluster._is_leader(node)}
         await node.start()
@@ -81,7 +81,7 @@ class Site:
                 await asyncio.sleep(0.1)
 
     async def on(self, name: str, work: Callable[[], Awaitable[Any]], timeout: float = 30.0) -> Any:
-        """Do it inside the node's process, again while it is refused as unavailable."""
+        """Run `work` in the node's process, retrying while it raises Unavailable."""
 
         async def insist() -> Any:
             while True:
@@ -119,7 +119,7 @@ class Site:
         await self.on(on, work)
 
     def running(self, name: str | None = None) -> dict[str, int]:
-        """Containers that run, with the count of their starts."""
+        """Return the running containers and how often each was started."""
         boxes = self.stage.machines.values() if name is None else [self.box(name)]
         return {
             container.id: container.incarnation
@@ -129,7 +129,7 @@ class Site:
         }
 
     async def fill(self, name: str) -> None:
-        """Fill the disk to the last byte, and write until the log notices."""
+        """Fill the disk completely, then write until the Raft log fails."""
         platter = self.box(name).storage
         platter.capacity = platter.used
 
@@ -147,7 +147,7 @@ class Site:
             await self.stage.loop.spawn(self.box(name).process, attempt())
 
     def empty(self, name: str) -> None:
-        """Remove the log of a manager."""
+        """Delete a manager's Raft log."""
         box = self.box(name)
         for path in [path for path in box.storage.live if path.startswith("raft/")]:
             del box.storage.live[path]
@@ -157,7 +157,7 @@ class Site:
 
 
 async def shown(context: Site, name: str) -> dict[str, Any]:
-    """What `swarmpy info` gets from the node's API."""
+    """Return what `swarmpy info` gets from the node's API."""
 
     class OneNode:
         local = context.node(name)
@@ -168,7 +168,7 @@ async def shown(context: Site, name: str) -> dict[str, Any]:
 
     made: dict[str, Any] = await context.stage.loop.spawn(
         context.box(name).process,
-        InfoApi(OneNode()).swarm_info(),  # type: ignore[arg-type]  # the two members that it uses
+        InfoApi(OneNode()).swarm_info(),  # type: ignore[arg-type]  # has only the two members that are used
     )
     return made
 
@@ -186,7 +186,7 @@ def says(view: NodeView, *parts: str) -> None:
         assert part in view.error, view.error
 
 
-def test_a_full_disk_stops_the_log_with_a_sentence_and_room_starts_it_again(
+def test_full_disk_stops_log_until_space_is_freed(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     context = Site()
@@ -195,7 +195,7 @@ def test_a_full_disk_stops_the_log_with_a_sentence_and_room_starts_it_again(
         await context.serve(3)
         before = context.running()
         await context.fill("m1")
-        says(context.view("m1"), "disk is full", "make room", "by itself")
+        says(context.view("m1"), "disk is full", "free disk space", "restart automatically")
         info = await shown(context, "m1")
         assert info["LocalNodeState"] == "error"
         assert info["Error"] == context.view("m1").error
@@ -211,7 +211,7 @@ def test_a_full_disk_stops_the_log_with_a_sentence_and_room_starts_it_again(
     no_traceback(caplog)
 
 
-def test_a_daemon_started_on_a_full_disk_waits_for_room_and_keeps_its_containers(
+def test_daemon_started_on_full_disk_waits_and_keeps_containers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     context = Site()
@@ -225,7 +225,7 @@ def test_a_daemon_started_on_a_full_disk_waits_for_room_and_keeps_its_containers
         box.storage.capacity = box.storage.used
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "disk is full", "make room", "by itself")
+        says(context.view("m1"), "disk is full", "free disk space", "restart automatically")
         assert (await shown(context, "m1"))["Error"] == context.view("m1").error
         await asyncio.sleep(30)
         says(context.view("m1"), "disk is full")
@@ -240,11 +240,11 @@ def test_a_daemon_started_on_a_full_disk_waits_for_room_and_keeps_its_containers
 
 
 @pytest.mark.parametrize("seed", [5, 28])
-def test_writes_are_refused_while_most_managers_have_no_room(
-    caplog: pytest.LogCaptureFixture, seed: int
-) -> None:
-    """By those without room with the reason, by the third one after it looked for a leader; none is done later.
-    The next leader once took a manager whose log had stopped for a dead machine, and its tasks were moved."""
+def test_writes_fail_while_a_majority_of_disks_are_full(caplog: pytest.LogCaptureFixture, seed: int) -> None:
+    """Full managers report the cause, the third fails to find a leader, and no write is applied later.
+
+    The next leader must not treat a manager whose log stopped as a dead host and reschedule its tasks.
+    """
     context = Site(managers=3, seed=seed)
 
     async def attempt(name: str) -> ClusterError:
@@ -283,7 +283,7 @@ def corrupt(box: SimMachine) -> None:
     box.storage.flip_bits(name, 40)
 
 
-def test_a_damaged_journal_leaves_the_worker_at_work_and_demotion_and_promotion_heal_it(
+def test_corrupt_journal_keeps_agent_running_and_repromotion_repairs_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     context = Site(managers=3)
@@ -298,7 +298,7 @@ def test_a_damaged_journal_leaves_the_worker_at_work_and_demotion_and_promotion_
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m3"), "is damaged at byte", "join it again")
+        says(context.view("m3"), "is corrupt at byte", "rejoin it")
         assert (await shown(context, "m3"))["Error"] == context.view("m3").error
         await asyncio.sleep(15)
         assert context.running() == before, "nothing was stopped, started or moved"
@@ -311,7 +311,9 @@ def test_a_damaged_journal_leaves_the_worker_at_work_and_demotion_and_promotion_
         assert (context.view("m3").state, context.view("m3").error) == ("active", "")
         await asyncio.sleep(3)
         member: Any = context.node("m3")._member
-        assert "seat" not in {task.get_name() for task in member._tasks}, "a worker asks for no seat"
+        assert "raft-membership" not in {task.get_name() for task in member._tasks}, (
+            "a worker must not request Raft membership"
+        )
         await context.set_role("m3", "manager")
         await context.until(lambda: context.view("m3").is_manager, timeout=60)
         await context.on("m3", lambda: context.control("m3").read_state())
@@ -322,9 +324,8 @@ def test_a_damaged_journal_leaves_the_worker_at_work_and_demotion_and_promotion_
     no_traceback(caplog)
 
 
-def test_a_manager_whose_journal_is_gone_does_not_vote_again_and_a_new_seat_heals_it() -> None:
-    """Empty, it would promise and vote once more for a seat whose promises are forgotten: entries that two
-    of three managers held could be lost with them."""
+def test_manager_with_missing_journal_does_not_vote_until_repromoted() -> None:
+    """With an empty log it could vote twice, and entries held by two of three managers could be lost."""
     context = Site(managers=3)
 
     async def scenario() -> None:
@@ -337,7 +338,7 @@ def test_a_manager_whose_journal_is_gone_does_not_vote_again_and_a_new_seat_heal
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
         await asyncio.sleep(10)
-        says(context.view("m3"), "journal of this manager is missing", "demote", "promote")
+        says(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
         assert not [path for path in box.storage.live if path.startswith("raft/")]
         await context.set_role("m3", "worker")
         await context.until(lambda: context.view("m3").state == "active", timeout=60)
@@ -350,9 +351,10 @@ def test_a_manager_whose_journal_is_gone_does_not_vote_again_and_a_new_seat_heal
     context.run(scenario)
 
 
-def test_who_makes_room_on_a_full_disk_by_removing_the_log_gets_no_manager_that_votes_anew() -> None:
-    """The daemon runs on, and starts its log by itself: with an empty one it took part again at once, and the
-    entries that it had acknowledged could be lost."""
+def test_manager_does_not_rejoin_after_log_is_deleted_from_full_disk() -> None:
+    """The daemon restarts its log automatically. Rejoining with an empty one could lose acknowledged
+    entries.
+    """
     context = Site(managers=3)
 
     async def scenario() -> None:
@@ -363,7 +365,7 @@ def test_who_makes_room_on_a_full_disk_by_removing_the_log_gets_no_manager_that_
         context.empty("m3")
         context.box("m3").storage.capacity = None
         await asyncio.sleep(60)
-        says(context.view("m3"), "journal of this manager is missing", "demote", "promote")
+        says(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
         await context.set_role("m3", "worker")
         await context.until(lambda: context.view("m3").state == "active", timeout=60)
         await context.set_role("m3", "manager")
@@ -374,7 +376,7 @@ def test_who_makes_room_on_a_full_disk_by_removing_the_log_gets_no_manager_that_
     context.run(scenario)
 
 
-def test_a_lone_manager_whose_log_is_removed_while_it_runs_founds_no_empty_cluster() -> None:
+def test_single_manager_does_not_bootstrap_after_log_is_deleted() -> None:
     context = Site()
 
     async def scenario() -> None:
@@ -385,7 +387,7 @@ def test_a_lone_manager_whose_log_is_removed_while_it_runs_founds_no_empty_clust
         context.box("m1").storage.capacity = None
         for _ in range(2):
             await asyncio.sleep(60)
-            says(context.view("m1"), "journal of this manager is missing", "backup")
+            says(context.view("m1"), "manager's Raft log is missing", "backup")
             assert context.running() == before
             context.box("m1").kill()
             context.box("m1").start()
@@ -393,7 +395,7 @@ def test_a_lone_manager_whose_log_is_removed_while_it_runs_founds_no_empty_clust
     context.run(scenario)
 
 
-def test_a_damaged_journal_that_was_put_back_is_taken_up_without_a_restart() -> None:
+def test_restored_journal_is_used_without_restart() -> None:
     context = Site()
 
     async def scenario() -> None:
@@ -404,10 +406,10 @@ def test_a_damaged_journal_that_was_put_back_is_taken_up_without_a_restart() -> 
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "is damaged at byte")
+        says(context.view("m1"), "is corrupt at byte")
         await asyncio.sleep(60)
-        says(context.view("m1"), "is damaged at byte")
-        corrupt(box)  # the same bits again: whole
+        says(context.view("m1"), "is corrupt at byte")
+        corrupt(box)  # flipping the same bits again restores it
         await context.until(lambda: context.view("m1").state == "active", timeout=90)
         await context.serve(3, "2")
         assert before.items() <= context.running().items()
@@ -415,7 +417,7 @@ def test_a_damaged_journal_that_was_put_back_is_taken_up_without_a_restart() -> 
     context.run(scenario)
 
 
-def test_a_node_with_a_damaged_journal_can_leave_and_begin_again() -> None:
+def test_node_with_corrupt_journal_can_leave_and_init() -> None:
     context = Site()
 
     async def scenario() -> None:
@@ -425,7 +427,7 @@ def test_a_node_with_a_damaged_journal_can_leave_and_begin_again() -> None:
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "is damaged at byte")
+        says(context.view("m1"), "is corrupt at byte")
         async with asyncio.timeout(60):
             await context.stage.loop.spawn(box.process, context.node("m1").leave(force=True))
         assert context.view("m1") == NodeView(state="inactive")

@@ -1,11 +1,11 @@
-"""Damage to anything on a manager's disk is noticed; more of it by `python -m tests.node.corruption`."""
+"""Corruption of a manager's files is detected. `python -m tests.node.corruption` runs more cases."""
 
 from __future__ import annotations
 
 from tests.node.corruption import Disk, campaign, outcome
 
 
-def test_nothing_damaged_is_served() -> None:
+def test_corrupt_data_is_never_served() -> None:
     counted, wrong = campaign(500, 1)
     assert wrong == []
     paths = {path for path, _ in counted}
@@ -14,7 +14,7 @@ def test_nothing_damaged_is_served() -> None:
         assert counted[path, "detected"] >= 30, path
 
 
-def test_what_is_served_is_told() -> None:
+def test_served_corruption_is_reported() -> None:
     whole = Disk().whole
     assert outcome(whole, whole) == "benign"
     assert outcome(whole, whole | {"record": ValueError()}) == "detected"

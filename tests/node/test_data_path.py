@@ -1,7 +1,4 @@
-"""Which address carries a node's VXLAN traffic: from the flags of init and join to the cluster's objects.
-
-Real nodes of the simulator, joined over its wire.
-"""
+"""The data path address, from the flags of init and join to the cluster state, on simulated nodes."""
 
 from __future__ import annotations
 
@@ -23,15 +20,15 @@ from swarmpy.sim.scenarios.cluster import ClusterScenario
 from swarmpy.state.snapshot import ClusterState
 
 WISHES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
-"""What each machine is told with --data-path-addr."""
+"""Each host's --data-path-addr."""
 
 
 SPARED: dict[str, frozenset[int]] = {}
-"""The ports that each machine's routing mesh leaves to its manager, once the cluster is formed."""
+"""The ports that each node's routing mesh reserves for its manager, once the cluster has formed."""
 
 
 class Formed(ClusterScenario):
-    """A cluster whose nodes are told where their data path is; it forms, and that is all."""
+    """A scenario that only forms a cluster with explicit data path addresses."""
 
     async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
         first = self.sim.machines["m1"]
@@ -73,13 +70,13 @@ def world() -> ClusterState:
 def test_data_addresses_of_init_and_join(world: ClusterState) -> None:
     found = {node.status.address: (node.data_address, node.vtep) for node in world.nodes}
     assert found == {
-        "192.168.0.1": ("192.168.0.1", "192.168.0.1"),  # an interface's name became its address
+        "192.168.0.1": ("192.168.0.1", "192.168.0.1"),  # the interface name resolved to its address
         "192.168.0.2": ("10.99.0.2", "10.99.0.2"),
         "192.168.1.1": ("", "192.168.1.1"),
     }
 
 
-def test_every_node_says_where_it_listens(world: ClusterState) -> None:
+def test_every_node_reports_listen_port(world: ClusterState) -> None:
     assert {node.listen_port for node in world.nodes} == {2377}
     assert {"m1": {2377}, "m2": {2377}, "w1": frozenset()} == SPARED
 
@@ -92,7 +89,7 @@ def test_pools_size_and_port_of_init(world: ClusterState) -> None:
     assert ingress is not None
     subnets = [subnet.subnet for subnet in ingress.subnets]
     assert subnets[0] == "10.64.0.0/26"
-    assert [ip_network(subnet).version for subnet in subnets] == [4, 6]  # the mesh has both versions
+    assert [ip_network(subnet).version for subnet in subnets] == [4, 6]  # the ingress network is dual-stack
 
 
 @pytest.mark.parametrize(
@@ -102,16 +99,16 @@ def test_pools_size_and_port_of_init(world: ClusterState) -> None:
         ({"data_path_port": 49152}, "data path port must be between 1024 and 49151"),
         (
             {"data_path_port": 7946},
-            "data path port 7946 cannot be: the nodes ask each other at UDP port 7946",
+            "data path port 7946 conflicts with node probes on UDP port 7946",
         ),
-        ({"data_path_port": 7945}, "encrypted networks use the port after the data path port"),
+        ({"data_path_port": 7945}, "encrypted networks also use the data path port"),
         ({"subnet_size": 30}, "invalid subnet size 30"),
         ({"address_pools": ("192.168.0.0/25",)}, "smaller than one subnet of mask length 24"),
         ({"address_pools": ("10.0.0.0/8", "10.1.0.0/16")}, "address pool 10.1.0.0/16 overlaps 10.0.0.0/8"),
         ({"subnet_size": 7}, "invalid address pool 10.0.0.0/8: it is smaller than one subnet"),
     ],
 )
-def test_what_init_refuses(wish: dict[str, Any], sentence: str) -> None:
+def test_invalid_init_request_is_rejected(wish: dict[str, Any], sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         bootstrap.cluster(SystemClock(), SystemEntropy(), InitRequest(**wish))
     assert sentence in refused.value.message
@@ -128,21 +125,21 @@ INTERFACES = (
     ("text", "address"),
     [("", ""), ("eth1", "198.51.100.1"), ("203.0.113.9", "203.0.113.9"), ("2001:db8::2", "2001:db8::2")],
 )
-def test_addresses_that_are_taken(text: str, address: str) -> None:
+def test_valid_data_path_addresses(text: str, address: str) -> None:
     assert addresses.resolve_data_path(text, lambda: INTERFACES) == address
 
 
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("eth9", "'eth9' is neither an IP address nor an interface of this machine"),
+        ("eth9", "'eth9' is neither an IP address nor a local network interface"),
         ("192.0.2.1:4789", "(without a port number)"),
         ("eth0:4789", "(without a port number)"),
         ("0.0.0.0", "must be a non-zero IP address"),
         ("::", "must be a non-zero IP address"),
     ],
 )
-def test_addresses_that_are_refused(text: str, sentence: str) -> None:
+def test_invalid_data_path_addresses(text: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         addresses.resolve_data_path(text, lambda: INTERFACES)
     assert sentence in refused.value.message

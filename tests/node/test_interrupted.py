@@ -1,4 +1,4 @@
-"""Entering and leaving a cluster, cut off in the middle: by a daemon that dies, or by who asked for it."""
+"""Init, join and leave, interrupted by a daemon crash or by the client."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
 from tests.node.test_broken_log import Site
 
 
-def test_a_key_that_a_join_left_does_not_keep_the_node_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first join after that failed, and left a node behind in the cluster that nobody is."""
+def test_leftover_key_does_not_block_join(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed join would also leave a phantom node in the cluster."""
 
     def encryptor(self: SimDependencies, *, create: bool) -> Encryptor:
         assert DataKeys.create(self.disk) if create else DataKeys.load(self.disk)
@@ -44,7 +44,7 @@ def test_a_key_that_a_join_left_does_not_keep_the_node_out(monkeypatch: pytest.M
     context.run(scenario)
 
 
-def test_who_is_cut_off_while_forgetting_has_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_wipe_counts_as_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tools = SystemDependencies(tmp_path, "unix:///nowhere")
     tools.make_encryptor(create=True)
     record.save(tools.disk, record.MembershipRecord(node_id="n", cluster_id="c", listen="", advertise=""))
@@ -67,8 +67,8 @@ def test_who_is_cut_off_while_forgetting_has_left(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.root
-def test_who_keeps_the_log_on_a_disk_of_its_own_can_leave_and_join_again(tmp_path: Path) -> None:
-    """The folder cannot be removed while a disk is mounted on it, and the machine could never join again."""
+def test_node_with_log_on_separate_mount_can_leave_and_rejoin(tmp_path: Path) -> None:
+    """A mount point cannot be removed, which must not prevent the next join."""
     tools = SystemDependencies(tmp_path, "unix:///nowhere")
     tools.disk.mkdir("raft")
     subprocess.run(["mount", "-t", "tmpfs", "swarmpy-test", tmp_path / "raft"], check=True)
@@ -84,8 +84,8 @@ def test_who_keeps_the_log_on_a_disk_of_its_own_can_leave_and_join_again(tmp_pat
         subprocess.run(["umount", tmp_path / "raft"], check=True)
 
 
-def test_a_manager_whose_record_is_gone_keeps_its_log_until_it_is_told_to_forget_it() -> None:
-    """It said that it was in no cluster, and the next 'init' or 'join' erased all that the last one knew."""
+def test_manager_with_missing_record_keeps_log_until_forced_leave() -> None:
+    """If it reported being in no cluster, the next init or join would erase the old cluster's state."""
     context = Site()
 
     async def scenario() -> None:
@@ -98,7 +98,7 @@ def test_a_manager_whose_record_is_gone_keeps_its_log_until_it_is_told_to_forget
         node = context.node("m1")
         with pytest.raises(Unavailable, match="already part"):
             await node.init(InitRequest())
-        with pytest.raises(Unavailable, match="keeps the log"):
+        with pytest.raises(Unavailable, match="has a manager's Raft log"):
             await node.leave()
         assert record.has_raft_log(node._deps.disk)
         await context.stage.loop.spawn(box.process, node.leave(force=True))
@@ -107,8 +107,8 @@ def test_a_manager_whose_record_is_gone_keeps_its_log_until_it_is_told_to_forget
     context.run(scenario)
 
 
-def test_a_cluster_that_was_never_begun_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It said that it was active, and answered everything with "still being initialised" for ever."""
+def test_interrupted_init_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node must not report itself active and then fail every request indefinitely."""
     context = Site()
     box = context.box("m1")
 
@@ -127,12 +127,12 @@ def test_a_cluster_that_was_never_begun_says_so(monkeypatch: pytest.MonkeyPatch)
         await context.stage.loop.spawn(box.process, context.node("m1").leave(force=True))
         assert context.view("m1").state == "inactive"
 
-    with deterministic_pki("never begun"):
+    with deterministic_pki("initialization is incomplete"):
         context.stage.loop.run(main())
 
 
-def test_joining_can_be_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was, but the answer was that this node is not part of a swarm."""
+def test_leave_cancels_pending_join(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leave must succeed rather than report that the node is not part of a swarm."""
     context = Site(managers=1, workers=1)
 
     async def never(self: SimDependencies, address: str, token: str) -> bytes:
@@ -151,8 +151,8 @@ def test_joining_can_be_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     context.run(scenario)
 
 
-def test_one_of_the_managers_that_are_named_is_enough_to_join() -> None:
-    """Only the first one was asked."""
+def test_join_needs_only_one_reachable_manager() -> None:
+    """Every remote address is tried, not only the first."""
     context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
@@ -167,11 +167,10 @@ def test_one_of_the_managers_that_are_named_is_enough_to_join() -> None:
 
 
 @pytest.mark.parametrize("role", ["worker", "manager"])
-def test_whose_answer_is_lost_is_the_same_node_when_it_asks_again(
-    monkeypatch: pytest.MonkeyPatch, role: str
-) -> None:
-    """Each attempt left another node in the cluster that nobody is, and that nobody could tell from the real one.
-    Where somebody removed it meanwhile, the next attempt makes another one."""
+def test_retried_join_reuses_node(monkeypatch: pytest.MonkeyPatch, role: str) -> None:
+    """A lost reply must not leave a phantom node. If the node was removed meanwhile, the retry creates a new
+    one.
+    """
     context = Site(managers=1, workers=1)
     ask, lost = SimDependencies.bootstrap_call, []
 
@@ -200,13 +199,13 @@ def test_whose_answer_is_lost_is_the_same_node_when_it_asks_again(
         assert lost[0] == lost[1] != lost[2] == node.view().node_id
         state = context.cluster.leader_state()
         assert state is not None
-        assert len(list(state.nodes)) == 3  # with the one that it was at first
+        assert len(list(state.nodes)) == 3  # includes the node from the first attempt
 
     context.run(scenario)
 
 
-def test_who_was_let_in_and_cannot_take_part_says_goodbye(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody told the cluster, which waited for it."""
+def test_node_that_fails_to_start_after_join_notifies_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the cluster would keep waiting for it."""
     context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
@@ -227,8 +226,8 @@ def test_who_was_let_in_and_cannot_take_part_says_goodbye(monkeypatch: pytest.Mo
     context.run(scenario)
 
 
-def test_a_node_whose_record_is_damaged_leaves_nothing_running() -> None:
-    """What it ran had been replaced elsewhere, and went on beside that."""
+def test_leave_with_corrupt_record_removes_containers() -> None:
+    """Otherwise they would keep running beside their replacements."""
     context = Site(managers=1, workers=2)
 
     async def scenario() -> None:
@@ -239,7 +238,7 @@ def test_a_node_whose_record_is_damaged_leaves_nothing_running() -> None:
         box.storage.live["node.json"].data[5] ^= 1
         box.start()
         await context.until(lambda: "node" in box.program_state and context.view("w1").state == "error")
-        assert "damaged" in context.view("w1").error
+        assert "corrupt" in context.view("w1").error
         assert context.running("w1")
         await context.stage.loop.spawn(box.process, context.node("w1").leave(force=True))
         assert context.view("w1").state == "inactive"

@@ -1,4 +1,4 @@
-"""Following a service's output: whole nodes in virtual time, from the API's reader to the containers."""
+"""Following service logs end to end, on whole nodes in virtual time."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ CHATTY = Behaviour(output=tuple((float(second), "stdout", f"line {second}") for 
 
 
 class Follower:
-    """Somebody who follows the service from its making on."""
+    """A client that follows the service's logs from its creation."""
 
     def __init__(self, context: Site) -> None:
         self.context = context
         self.lines: Counter[tuple[str, str]] = Counter()
-        """How often each line of each task came."""
+        """How often each line of each task was received."""
         self.problems: list[str] = []
 
     async def follow(self) -> None:
@@ -38,8 +38,10 @@ class Follower:
         return len({task for task, _ in self.lines})
 
 
-def test_whoever_follows_a_service_hears_all_of_its_tasks_whatever_becomes_of_them() -> None:
-    """Tasks were asked before their containers had begun, and never again; nor was a node that had been away."""
+def test_follow_receives_logs_of_all_tasks() -> None:
+    """This includes tasks whose containers had not started yet, and nodes that were temporarily
+    unreachable.
+    """
     context = Site(managers=1, workers=1)
     for name in ("m1", "w1"):
         context.box(name).dockerd.behaviours["web:1"] = CHATTY
@@ -58,10 +60,10 @@ def test_whoever_follows_a_service_hears_all_of_its_tasks_whatever_becomes_of_th
         await context.until(
             lambda: all(follower.lines[task, "line 20"] for task, _ in list(follower.lines)), 60
         )
-        assert set(follower.lines.values()) == {1}, "nothing comes twice"
+        assert set(follower.lines.values()) == {1}, "no duplicate lines"
         for task in {one for one, _ in follower.lines}:
             heard = [line for one, line in follower.lines if one == task]
-            assert heard == [f"line {number}" for number in range(len(heard))], "nothing is left out"
+            assert heard == [f"line {number}" for number in range(len(heard))], "no missing lines"
         assert len(follower.problems) <= 3
         assert all("is not available" in problem for problem in follower.problems)
         following.cancel()
@@ -70,8 +72,8 @@ def test_whoever_follows_a_service_hears_all_of_its_tasks_whatever_becomes_of_th
     context.run(scenario)
 
 
-def test_following_outlives_the_engine_and_whoever_leaves_is_served_no_more() -> None:
-    """An Engine that is restarted ends all output, though its containers run on."""
+def test_follow_survives_engine_restart_and_ends_on_disconnect() -> None:
+    """An Engine restart ends all log streams, although the containers keep running."""
     context = Site(managers=1)
     context.box("m1").dockerd.behaviours["web:1"] = CHATTY
     follower = Follower(context)
@@ -94,8 +96,8 @@ def test_following_outlives_the_engine_and_whoever_leaves_is_served_no_more() ->
     context.run(scenario)
 
 
-def test_a_manager_that_is_back_tells_of_no_service_as_new() -> None:
-    """What its log still brought it to after its start was announced to whoever listened."""
+def test_restarted_manager_emits_no_events_for_replayed_log() -> None:
+    """Entries replayed at startup must not be announced as new services."""
     context, hub = Site(managers=3), EventHub()
 
     async def listen() -> None:
@@ -110,7 +112,7 @@ def test_a_manager_that_is_back_tells_of_no_service_as_new() -> None:
         await asyncio.sleep(1)
         context.box("m3").start()
         while "node" not in (state := context.box("m3").program_state) or state["node"].control is None:
-            await asyncio.sleep(0.001)  # its log is being read
+            await asyncio.sleep(0.001)  # the log is being replayed
         listening = context.stage.loop.spawn(context.box("m3").process, listen())
         await asyncio.sleep(10)
         await context.serve(3, "2")

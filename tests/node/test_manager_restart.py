@@ -1,8 +1,4 @@
-"""A manager that is not back at its post yet is a manager all the same, for whoever asks its daemon.
-
-What belongs here: what a node says of itself between its daemon's start and its manager's. What does not:
-managers that cannot come back (test_broken_log.py).
-"""
+"""A manager's status and recovery between daemon startup and the start of its manager."""
 
 from __future__ import annotations
 
@@ -10,13 +6,13 @@ import pytest
 
 from swarmpy.model.errors import Unavailable
 from swarmpy.node.member import ClusterMember
-from tests.node.test_broken_log import Site as Place
+from tests.node.test_broken_log import Site
 
 
-def test_a_manager_that_is_just_starting_neither_passes_for_a_worker_nor_leaves_unasked(
+def test_starting_manager_reports_manager_role_and_needs_force_to_leave(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    place = Place(managers=3)
+    place = Site(managers=3)
 
     async def scenario() -> None:
         await place.until(lambda: not place.box("m3").is_leader())
@@ -39,9 +35,9 @@ def test_a_manager_that_is_just_starting_neither_passes_for_a_worker_nor_leaves_
     place.run(scenario)
 
 
-def test_a_kernel_that_refuses_for_a_moment_costs_no_node_its_place() -> None:
-    """A daemon that was started then said that it could not take up its place, and never tried again."""
-    place = Place(managers=3)
+def test_agent_start_is_retried_after_transient_kernel_error() -> None:
+    """A transient error at daemon startup must not leave the node out of the cluster."""
+    place = Site(managers=3)
 
     async def scenario() -> None:
         await place.until(lambda: not place.box("m3").is_leader())
@@ -59,16 +55,16 @@ def test_a_kernel_that_refuses_for_a_moment_costs_no_node_its_place() -> None:
     place.run(scenario)
 
 
-def off_for_three_months(place: Place, *names: str) -> None:
-    """Certificates are made for 90 days."""
+def off_for_three_months(place: Site, *names: str) -> None:
+    """Keep the nodes off until their 90-day certificates have expired."""
     for name in names:
         place.box(name).kill()
         place.box(name).clock.jump(91 * 24 * 3600 * 10**9)
 
 
-def test_a_lone_manager_whose_certificate_expired_while_it_was_off_renews_it_by_itself() -> None:
-    """It leads, and has the key; but it asked for a certificate by a wire that it needs one for."""
-    place = Place()
+def test_single_manager_renews_expired_certificate() -> None:
+    """It is the leader and has the CA key, so it needs no RPC, which would require a valid certificate."""
+    place = Site()
 
     async def scenario() -> None:
         await place.serve(1)
@@ -84,8 +80,8 @@ def test_a_lone_manager_whose_certificate_expired_while_it_was_off_renews_it_by_
     place.run(scenario)
 
 
-def test_a_node_whose_certificate_expired_says_so() -> None:
-    place = Place(managers=1, workers=1)
+def test_expired_certificate_is_reported() -> None:
+    place = Site(managers=1, workers=1)
 
     async def scenario() -> None:
         await place.serve(2)

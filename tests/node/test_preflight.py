@@ -1,4 +1,4 @@
-"""A machine that cannot be what it asks to be finds out before its cluster hears of it."""
+"""Preflight checks reject an unfit host before the cluster learns of it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def taken(box: SimMachine) -> None:
 
 
 class Troubled(ClusterScenario):
-    """Each machine asks once in trouble, and enters without it where it was refused."""
+    """Each host first tries to join with a fault, then without it if that was rejected."""
 
     def __init__(self, trouble: Callable[[SimMachine], None]) -> None:
         super().__init__(3, managers=2, workers=1, clients=0, faults=[])
@@ -73,44 +73,44 @@ class Troubled(ClusterScenario):
 @pytest.mark.parametrize(
     ("trouble", "sentence", "refused"),
     [
-        (full, "refuses (No space left on device)", {"m1", "m2", "w1"}),
-        (failing, "refuses (Input/output error)", {"m1", "m2", "w1"}),
-        (small, "has 6 MB left and the managers' log needs 64", {"m1", "m2"}),
+        (full, "cannot write to the state directory (No space left on device)", {"m1", "m2", "w1"}),
+        (failing, "cannot write to the state directory (Input/output error)", {"m1", "m2", "w1"}),
+        (small, "has 6 MB free and the Raft log needs 64", {"m1", "m2"}),
         (taken, "cannot listen on 192.168.0.", {"m1", "m2"}),
     ],
 )
-def test_who_cannot_be_a_manager_is_told_before_the_cluster_hears_of_it(
+def test_unfit_manager_is_rejected_before_it_is_registered(
     trouble: Callable[[SimMachine], None], sentence: str, refused: set[str]
 ) -> None:
-    """It was in the list of nodes, and had to be demoted and removed there."""
+    """Otherwise it would be listed as a node and have to be demoted and removed."""
     cluster = Troubled(trouble)
     with quiet_logs():
         outcome = cluster.run()
     assert outcome.violation is None, outcome.violation
     assert cluster.said.keys() == refused
     assert all(sentence in said for said in cluster.said.values())
-    assert len(list(cluster.latest.nodes)) == 3, "nobody is known twice"
+    assert len(list(cluster.latest.nodes)) == 3, "no duplicate nodes"
 
 
 @pytest.mark.root
-def test_a_real_disk_that_is_small_full_or_read_only(tmp_path: Path) -> None:
+def test_real_disk_small_full_or_read_only(tmp_path: Path) -> None:
     own = ["unshare", "--mount", "--propagation", "private"]
     said = run(*own, sys.executable, "-m", "tests.node.small_disk", str(tmp_path))
     assert said.pop("large enough") == ""
     assert said.pop("large enough without what an earlier membership left") == ""
-    assert "has 8 MB left" in said.pop("small")
+    assert "has 8 MB free" in said.pop("small")
     assert "(No space left on device)" in said.pop("full")
     assert "(Read-only file system)" in said.pop("read-only")
 
 
-async def test_a_real_port_that_is_taken(tmp_path: Path) -> None:
+async def test_real_port_in_use(tmp_path: Path) -> None:
     tools = SystemDependencies(tmp_path, "unix:///nowhere")
     with socket.create_server(("127.0.0.1", 0)) as other:
         listen = f"127.0.0.1:{other.getsockname()[1]}"
         assert f"cannot listen on {listen}: the port is in use" in await manager_blocker(tools, listen)
     assert await manager_blocker(tools, listen) == ""
-    assert await manager_blocker(tools, listen) == "", "a trial does not keep the port"
+    assert await manager_blocker(tools, listen) == "", "the check must release the port"
 
 
-def test_the_room_is_what_the_log_may_take() -> None:
+def test_min_free_space_matches_log_growth() -> None:
     assert RaftSettings().snapshot_bytes == MIN_FREE_MB << 20

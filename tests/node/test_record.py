@@ -1,4 +1,4 @@
-"""What a node remembers of its membership, changed by several of its parts at once."""
+"""Concurrent updates of the membership record."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def kept(tmp_path: Path) -> RecordStore:
     return RecordStore(FileDisk(tmp_path), first)
 
 
-async def test_changes_at_once_undo_none_of_each_other(kept: RecordStore) -> None:
-    """A seat that was given up, and written down as not given up, would be taken with forgotten votes."""
+async def test_concurrent_updates_are_all_kept(kept: RecordStore) -> None:
+    """A lost generation update would reuse a member ID whose votes are gone."""
     given_up = asyncio.create_task(kept.update(generation=1, has_log=False))
     await asyncio.sleep(0)
     kept.update_in_memory(managers=MANAGERS)
@@ -36,7 +36,7 @@ async def test_changes_at_once_undo_none_of_each_other(kept: RecordStore) -> Non
     assert record.load(kept.disk) == kept.current
 
 
-async def test_what_cannot_be_written_is_not_so(kept: RecordStore, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_write_changes_nothing(kept: RecordStore, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise OSError("no room")
 
@@ -47,10 +47,10 @@ async def test_what_cannot_be_written_is_not_so(kept: RecordStore, monkeypatch: 
 
 
 @pytest.mark.parametrize("fails", ["unlink", "replace"])
-async def test_a_seat_is_given_up_whole_or_again(
+async def test_interrupted_discard_is_repeated(
     kept: RecordStore, monkeypatch: pytest.MonkeyPatch, fails: str
 ) -> None:
-    """A file of it that stayed, and was taken for another seat's, would keep this node from every promotion."""
+    """A leftover file of the old member would make every later promotion fail."""
     for directory in RAFT_DIRS:
         kept.disk.mkdir(directory)
         kept.disk.replace(f"{directory}/1.log", b"promises")
@@ -64,7 +64,7 @@ async def test_a_seat_is_given_up_whole_or_again(
         patched.setattr(FileDisk, fails, fail)
         with pytest.raises(OSError, match="does not answer"):
             await member_id.discard()
-    assert kept.current.has_log, "the next life would not do it again"
+    assert kept.current.has_log, "a restart would not repeat the discard"
     await member_id.discard()
     assert not kept.disk.list(RAFT_DIRS[0])
     assert record.load(kept.disk) == kept.current

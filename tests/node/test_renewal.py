@@ -1,4 +1,4 @@
-"""Certificates that are renewed at a wrong time: by a clock that is ahead, or while the role changes."""
+"""Certificate renewal under clock skew, role changes and disk failures."""
 
 from __future__ import annotations
 
@@ -25,9 +25,8 @@ pytestmark = pytest.mark.slow
 DAY = 24 * 3600 * 10**9
 
 
-def test_a_manager_that_started_with_its_clock_ahead_mends_its_certificate() -> None:
-    """It renewed its certificate at once, by the wrong time. Once its clock was set nobody spoke to it, not
-    even its own agent, until that time came."""
+def test_manager_replaces_certificate_issued_with_clock_ahead() -> None:
+    """After its clock is corrected, the manager must not be locked out by its future-dated certificate."""
     context = Site()
     context.stage.loop.max_time = 10_000.0
 
@@ -49,9 +48,8 @@ def test_a_manager_that_started_with_its_clock_ahead_mends_its_certificate() -> 
     context.run(scenario)
 
 
-def test_a_leader_whose_clock_was_ahead_for_a_minute_finds_back() -> None:
-    """It had made itself a certificate that was valid only from that time on. Once its daemon was restarted and
-    another manager led, it could neither dial the others nor be dialled, for weeks."""
+def test_leader_recovers_after_clock_was_briefly_ahead() -> None:
+    """Its self-issued certificate must still work after a daemon restart, when another manager leads."""
     context = Site(managers=3)
     context.stage.loop.max_time = 10_000.0
 
@@ -77,8 +75,8 @@ def test_a_leader_whose_clock_was_ahead_for_a_minute_finds_back() -> None:
     context.run(scenario)
 
 
-def test_a_worker_whose_clock_is_ahead_does_not_renew_without_pause() -> None:
-    """By its clock each new certificate was due at once, and each is a commit for the managers."""
+def test_worker_with_clock_ahead_does_not_renew_in_a_loop() -> None:
+    """By its clock every new certificate is due at once, and each renewal costs a Raft commit."""
     context = Site(managers=1, workers=1)
     context.stage.loop.max_time = 10_000.0
 
@@ -98,8 +96,8 @@ def test_a_worker_whose_clock_is_ahead_does_not_renew_without_pause() -> None:
     context.run(scenario)
 
 
-def test_a_clock_that_is_far_behind_makes_no_certificate() -> None:
-    """As on machines without a battery: once it is set, what it made would have expired."""
+def test_clock_far_behind_does_not_trigger_renewal() -> None:
+    """As on a host without an RTC battery. The certificate would be expired once the clock is set."""
     context = Site()
     context.stage.loop.max_time = 10_000.0
 
@@ -115,8 +113,8 @@ def test_a_clock_that_is_far_behind_makes_no_certificate() -> None:
     context.run(scenario)
 
 
-def test_a_certificate_that_comes_late_does_not_bring_back_the_role_before() -> None:
-    """The manager that the node had become showed a worker's certificate, to whom no manager speaks."""
+def test_late_renewal_does_not_restore_previous_role() -> None:
+    """A promoted node must not end up with a worker certificate, which other managers reject."""
     context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
@@ -141,7 +139,7 @@ def test_a_certificate_that_comes_late_does_not_bring_back_the_role_before() -> 
 
 
 class Refusing:
-    """A disk that takes no new identity of this node, and a count of the certificates that it asks for."""
+    """Makes the disk reject this node's identity file, and counts the node's renewal requests."""
 
     def __init__(self, context: Site, name: str) -> None:
         self.context, self.name, self.asked = context, name, list[str]()
@@ -166,7 +164,7 @@ class Refusing:
         return self.context.node(self.name)._member._identity.certificate
 
     async def restart(self, *, well: bool = False) -> None:
-        """By kill -9, or as an operator does (`well`)."""
+        """Restart the daemon with SIGKILL, or gracefully if `well` is set."""
         box = self.context.box(self.name)
         if well:
             await self.context.node(self.name).stop()
@@ -178,23 +176,23 @@ class Refusing:
 
 
 @pytest.mark.parametrize("at_once", [False, True], ids=["later", "restarted at once"])
-def test_a_disk_that_refuses_for_weeks_costs_no_node_its_place(
-    caplog: pytest.LogCaptureFixture, at_once: bool
-) -> None:
-    """Each minute a new certificate was asked for and thrown away, until the last one had expired."""
+def test_node_survives_weeks_of_unwritable_disk(caplog: pytest.LogCaptureFixture, at_once: bool) -> None:
+    """The renewed certificate must be used even though it cannot be saved."""
     context = Site(managers=1, workers=1)
     context.stage.loop.max_time = 20_000.0
 
     async def scenario() -> None:
         disk, old = Refusing(context, "w1"), context.node("w1")._member._identity.certificate
-        for days in (73, 73):  # the old one is good for 90
+        for days in (73, 73):  # a certificate is valid for 90 days
             for box in context.stage.machines.values():
                 box.clock.jump(days * DAY)
             await asyncio.sleep(1000)
         assert len(disk.asked) == 2
         assert disk.certificate.not_after > old.not_after + 100 * DAY
         assert context.node("w1")._member._agent.connected
-        assert "cannot be written down (Read-only file system)" in context.view("w1").error
+        assert (
+            "cannot save this node's renewed certificate (Read-only file system)" in context.view("w1").error
+        )
         disk.refusing = False
         if not at_once:
             await context.until(lambda: not context.view("w1").error, 61)
@@ -202,10 +200,10 @@ def test_a_disk_that_refuses_for_weeks_costs_no_node_its_place(
         await context.until(lambda: context.node("w1")._member._agent.connected, 60)
 
     context.run(scenario)
-    assert caplog.text.count("cannot be written down") == 1
+    assert caplog.text.count("cannot save this node's renewed certificate") == 1
 
 
-def test_who_could_not_renew_since_long_says_so_before_it_is_too_late() -> None:
+def test_overdue_renewal_is_reported_before_expiry() -> None:
     context = Site(managers=1, workers=1)
     context.stage.loop.max_time = 30_000.0
 
@@ -218,13 +216,13 @@ def test_who_could_not_renew_since_long_says_so_before_it_is_too_late() -> None:
             for box in context.stage.machines.values():
                 box.clock.jump(days * DAY)
             await asyncio.sleep(100)
-            assert ("since long: no manager answers" in context.view("w1").error) == said
+            assert ("renewal keeps failing: no manager answers" in context.view("w1").error) == said
 
     context.run(scenario)
 
 
-def test_a_manager_begins_no_log_before_its_role_is_written_down() -> None:
-    """It would give it up after a restart, for it would find itself a worker."""
+def test_manager_starts_log_only_after_role_is_persisted() -> None:
+    """Otherwise it would restart as a worker and discard the log."""
     context = Site(managers=1, workers=1)
 
     async def scenario() -> None:
@@ -232,7 +230,7 @@ def test_a_manager_begins_no_log_before_its_role_is_written_down() -> None:
         await context.set_role("w1", "manager")
         await asyncio.sleep(100)
         assert len(disk.asked) == 1
-        assert "cannot be written down" in context.view("w1").error
+        assert "cannot save this node's renewed certificate" in context.view("w1").error
         assert not context.node("w1").control
         await disk.restart()
         await context.until(lambda: context.node("w1").control, 60)
@@ -244,7 +242,7 @@ def test_a_manager_begins_no_log_before_its_role_is_written_down() -> None:
     context.run(scenario)
 
 
-def test_a_demoted_manager_that_could_not_write_that_down_is_a_worker_after_a_restart() -> None:
+def test_unpersisted_demotion_applies_after_restart() -> None:
     context = Site(managers=3)
 
     async def scenario() -> None:
@@ -263,10 +261,10 @@ def test_a_demoted_manager_that_could_not_write_that_down_is_a_worker_after_a_re
     context.run(scenario)
 
 
-async def test_a_new_certificate_is_written_by_the_disks_own_thread(
+async def test_certificate_is_saved_off_the_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Everything else on the node stood still for as long as a slow disk took to sync it."""
+    """Otherwise a slow disk would stall the whole node."""
     writers: list[threading.Thread] = []
     monkeypatch.setattr(NodeIdentity, "check", lambda *_: None)
     monkeypatch.setattr(NodeIdentity, "save", lambda *_: writers.append(threading.current_thread()))

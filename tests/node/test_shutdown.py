@@ -1,4 +1,4 @@
-"""A daemon that ends: whether its machine does, too, and who is there meanwhile."""
+"""Daemon shutdown and startup: host shutdown detection, the standby DNS server, and the Python check."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from swarmpy.daemon import is_host_shutting_down
         ("exec sleep 60", "exit 1", False),
     ],
 )
-def test_the_machine_ends_where_its_init_says_so(
+def test_host_shutdown_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, systemd: str, level: str, ends: bool
 ) -> None:
     for name, script in (("systemctl", systemd), ("who", level)):
@@ -37,24 +37,22 @@ def test_the_machine_ends_where_its_init_says_so(
     assert is_host_shutting_down() == ends
 
 
-def test_who_answers_names_meanwhile_runs_nothing_from_where_the_daemon_was_started(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A folder `swarmpy` that anybody had put there ran as root."""
+def test_standby_dns_does_not_import_from_daemon_cwd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a `swarmpy` directory that any user put there would run as root."""
     (tmp_path / "swarmpy").mkdir()
     (tmp_path / "swarmpy" / "__init__.py").write_text("raise SystemExit(9)")
     monkeypatch.chdir(tmp_path)
     (tmp_path / "state").mkdir()
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs:
-        dns_standby.make_spawner(Path("state"))(theirs)  # it ends with this connection
+        dns_standby.make_spawner(Path("state"))(theirs)  # it exits when this connection closes
 
 
-def test_a_python_without_the_calls_that_it_needs_is_named(
+def test_unsupported_python_build_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.delattr(os, "memfd_create")
     assert daemon.main(["--state-dir", str(tmp_path / "state")]) == 1
-    assert "built without memfd_create" in caplog.text
+    assert "missing=memfd_create" in caplog.text
     assert not (tmp_path / "state").exists()

@@ -1,4 +1,4 @@
-"""What the cluster shows of a manager that cannot read the Raft log, and init outside a cluster."""
+"""The status of a manager that cannot read the Raft log, and --force-new-cluster outside a cluster."""
 
 from functools import partial
 

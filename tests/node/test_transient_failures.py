@@ -1,4 +1,4 @@
-"""What fails for a moment costs a node no place: a disk that cannot be read, a machine that has no thread left."""
+"""A node recovers from transient failures, such as an unreadable disk or thread exhaustion."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.node.test_broken_log import Site, says
 
 
 class Unreadable:
-    """The membership's file while the disk, or the table of open files, refuses it."""
+    """Makes reading the membership record fail, as on a disk error or descriptor exhaustion."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.refuses, load = True, record.load
@@ -29,10 +29,10 @@ class Unreadable:
         monkeypatch.setattr(record, "load", read)
 
 
-def test_a_membership_that_cannot_be_read_for_a_moment_is_taken_up_later(
+def test_unreadable_record_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The node stayed out until its daemon was started once more."""
+    """Recovery must not need another daemon restart."""
     context = Site()
 
     async def scenario() -> None:
@@ -42,7 +42,7 @@ def test_a_membership_that_cannot_be_read_for_a_moment_is_taken_up_later(
         disk = Unreadable(monkeypatch)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "cannot be read", "tried again")
+        says(context.view("m1"), "cannot read", "retrying")
         disk.refuses = False
         await context.until(lambda: context.node("m1").control)
         assert context.view("m1").state == "active"
@@ -52,10 +52,10 @@ def test_a_membership_that_cannot_be_read_for_a_moment_is_taken_up_later(
     context.run(scenario)
 
 
-def test_a_manager_whose_membership_cannot_be_read_leaves_only_by_force(
+def test_manager_with_unreadable_record_needs_force_to_leave(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It was the only one, and "swarm leave" without --force removed all that there was of the cluster."""
+    """It may be the only manager, in which case leaving erases the whole cluster."""
     context = Site()
 
     async def scenario() -> None:
@@ -75,10 +75,10 @@ def test_a_manager_whose_membership_cannot_be_read_leaves_only_by_force(
     context.run(scenario)
 
 
-def test_a_role_that_cannot_be_taken_up_for_want_of_a_thread_is_tried_again(
+def test_role_change_is_retried_after_thread_exhaustion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing looked at the role any more until the daemon was started once more."""
+    """Recovery must not need a daemon restart."""
     context = Site(managers=1, workers=1)
     errors, take = [RuntimeError("can't start new thread")], ClusterMember._start_manager
 
@@ -97,7 +97,7 @@ def test_a_role_that_cannot_be_taken_up_for_want_of_a_thread_is_tried_again(
     context.run(scenario)
 
 
-def test_what_a_node_does_for_ever_begins_again_after_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_background_task_is_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
     context = Site()
     errors, keep = [RuntimeError("can't start new thread")], ClusterMember._persist_managers
 

@@ -1,4 +1,4 @@
-"""Shared trust for the pki tests."""
+"""Shared fixtures of the PKI tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NOW = (time.time_ns() // 10**9) * 10**9
 
 
 class MemoryStore:
-    """The part of a disk that the trust room writes to, in memory."""
+    """An in-memory `KeyStore`."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}

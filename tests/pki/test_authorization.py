@@ -9,13 +9,13 @@ ROLES = {"none", "worker", "manager"}
 
 
 @pytest.mark.parametrize("rule", authorization.RULES.values(), ids=lambda rule: rule.method)
-def test_rows_are_whole(rule: authorization.Rule) -> None:
+def test_rules_are_well_formed(rule: authorization.Rule) -> None:
     assert rule.roles <= ROLES
-    assert rule.roles, "a method that nobody may call is no method"
+    assert rule.roles, "every method must allow some role"
     assert 0 < rule.max_body <= 16 * authorization.MIB
     assert 0 < rule.max_reply <= 16 * authorization.MIB
     if "none" in rule.roles:
-        assert rule.method in {"ca.bundle", "join"}, "a new open door needs a decision"
+        assert rule.method in {"ca.bundle", "join"}, "a new unauthenticated method needs review"
         assert rule.kind == "call"
         assert rule.max_body <= 8 * authorization.KIB
         assert not rule.own_node
@@ -27,7 +27,7 @@ def test_rows_are_whole(rule: authorization.Rule) -> None:
         assert error.reason == authorization.UNKNOWN_METHOD
 
 
-def test_unlisted_is_denied() -> None:
+def test_unlisted_method_is_denied() -> None:
     for role in (*ROLES, "admin", ""):
         for method in ("", "nothing", "raft ", "RAFT", "__class__"):
             error = authorization.authorize(method, "call", role)
@@ -36,7 +36,7 @@ def test_unlisted_is_denied() -> None:
     assert authorization.authorize("raft", "channel", "admin") is not None
 
 
-def test_codes_are_the_models() -> None:
+def test_error_codes_exist_in_model() -> None:
     known = {kind.__name__ for kind in errors.ClusterError.__subclasses__()}
     assert set(authorization.ERROR_CODES.values()) <= known
     assert authorization.Denial(authorization.BUSY, "x").code == "Unavailable"

@@ -30,7 +30,7 @@ def csr_for(key, subject=(), extensions=()) -> bytes:
     return builder.sign(key, algorithm).public_bytes(serialization.Encoding.PEM)
 
 
-def test_root_is_as_in_swarm(authority: CertificateAuthority) -> None:
+def test_root_matches_swarm(authority: CertificateAuthority) -> None:
     root = x509.load_pem_x509_certificate(authority.cert_pem)
     assert root.subject.rfc4514_string() == "CN=swarm-ca" == root.issuer.rfc4514_string()
     assert isinstance(root.public_key().curve, ec.SECP256R1)
@@ -41,7 +41,7 @@ def test_root_is_as_in_swarm(authority: CertificateAuthority) -> None:
 
 
 @pytest.mark.parametrize("role", ["worker", "manager"])
-def test_leaf_says_who_the_node_is(authority: CertificateAuthority, role: str) -> None:
+def test_leaf_identifies_node(authority: CertificateAuthority, role: str) -> None:
     _, csr = make_key_and_csr()
     pem = authority.issue(csr, "node1", role, "cluster1", NOW, 90 * DAY)
     read = load_pem(pem)
@@ -59,19 +59,19 @@ def test_leaf_says_who_the_node_is(authority: CertificateAuthority, role: str) -
     leaf.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.cert_pem))
 
 
-def test_leaf_is_valid_since_the_cluster_began(authority: CertificateAuthority) -> None:
-    """Whoever made it by a clock that was ahead can use it once that is set right."""
+def test_leaf_validity_starts_with_root(authority: CertificateAuthority) -> None:
+    """A certificate issued while the clock was ahead stays usable after the clock is corrected."""
     _, csr = PAIR
     read = load_pem(authority.issue(csr, "n", "worker", "c", NOW + 400 * DAY))
     read.check_time(NOW)
     assert read.key_not_before == NOW + 400 * DAY - HOUR
-    with pytest.raises(CertificateError, match="still to come"):
+    with pytest.raises(CertificateError, match="in the future"):
         read.check_issue_time(NOW)
     behind = load_pem(authority.issue(csr, "n", "worker", "c", NOW - 400 * DAY))
     behind.check_time(NOW - 400 * DAY)
 
 
-def test_certificates_of_older_versions_say_when_they_were_made_by_their_beginning(
+def test_legacy_certificate_uses_not_before_as_issue_time(
     authority: CertificateAuthority,
 ) -> None:
     made = x509.load_pem_x509_certificate(authority.issue(PAIR[1], "n", "worker", "c", NOW))
@@ -91,7 +91,7 @@ def test_serials_differ(authority: CertificateAuthority) -> None:
     assert len(set(made)) == 20
 
 
-def test_the_request_decides_nothing_but_the_key(authority: CertificateAuthority) -> None:
+def test_only_public_key_is_taken_from_csr(authority: CertificateAuthority) -> None:
     key = ec.generate_private_key(ec.SECP384R1())
     csr = csr_for(
         key,
@@ -117,7 +117,7 @@ def test_the_request_decides_nothing_but_the_key(authority: CertificateAuthority
         ed25519.Ed25519PrivateKey.generate,
     ],
 )
-def test_good_keys(authority: CertificateAuthority, make) -> None:
+def test_supported_keys_are_accepted(authority: CertificateAuthority, make) -> None:
     assert authority.issue(csr_for(make()), "n", "worker", "c", NOW)
 
 
@@ -129,12 +129,12 @@ def test_good_keys(authority: CertificateAuthority, make) -> None:
         lambda: rsa.generate_private_key(65537, 2048),
     ],
 )
-def test_other_keys_are_refused(authority: CertificateAuthority, make) -> None:
+def test_unsupported_keys_are_rejected(authority: CertificateAuthority, make) -> None:
     with pytest.raises(CsrError, match="must be ECDSA"):
         authority.issue(csr_for(make()), "n", "worker", "c", NOW)
 
 
-def test_a_forged_request_is_refused(authority: CertificateAuthority) -> None:
+def test_forged_csr_is_rejected(authority: CertificateAuthority) -> None:
     _, csr = make_key_and_csr()
     der = bytearray(x509.load_pem_x509_csr(csr).public_bytes(serialization.Encoding.DER))
     der[-1] ^= 1
@@ -145,11 +145,11 @@ def test_a_forged_request_is_refused(authority: CertificateAuthority) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=300), st.integers(0, 400), st.booleans())
-def test_any_bytes_are_the_request_or_refused(data: bytes, place: int, damage: bool) -> None:
+def test_corrupt_csr_is_rejected_or_unchanged(data: bytes, place: int, damage: bool) -> None:
     _, csr = PAIR
     bad = csr[:place] + data + csr[place + len(data) :] if damage else data
     with contextlib.suppress(CsrError):
-        # Damage that leaves the request whole (in the text around it) may pass; anything else is refused.
+        # Corruption of only the text around the CSR may pass; anything else must be rejected.
         assert ca.check_csr(bad).public_numbers() == x509.load_pem_x509_csr(csr).public_key().public_numbers()
 
 
@@ -158,24 +158,24 @@ PAIR = make_key_and_csr()
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=300))
-def test_any_bytes_as_certificate(data: bytes) -> None:
+def test_arbitrary_bytes_as_certificate(data: bytes) -> None:
     for load in (load_der, load_pem):
         with pytest.raises(CertificateError):
             load(data)
 
 
 @pytest.mark.parametrize("bad", ["", "a b", "x" * 65, "-x", "é", "a/b", "a\n"])
-def test_odd_names_are_refused(authority: CertificateAuthority, bad: str) -> None:
+def test_invalid_names_are_rejected(authority: CertificateAuthority, bad: str) -> None:
     _, csr = PAIR
-    with pytest.raises(CertificateError, match="cannot be a node id"):
+    with pytest.raises(CertificateError, match="invalid node id"):
         authority.issue(csr, bad, "worker", "c", NOW)
-    with pytest.raises(CertificateError, match="cannot be a cluster id"):
+    with pytest.raises(CertificateError, match="invalid cluster id"):
         authority.issue(csr, "n", "worker", bad, NOW)
 
 
-def test_odd_roles_and_times_are_refused(authority: CertificateAuthority) -> None:
+def test_invalid_roles_and_times_are_rejected(authority: CertificateAuthority) -> None:
     _, csr = PAIR
-    with pytest.raises(PkiError, match="not a role"):
+    with pytest.raises(PkiError, match="invalid role"):
         authority.issue(csr, "n", "none", "c", NOW)
     with pytest.raises(PkiError, match="one hour"):
         authority.issue(csr, "n", "worker", "c", NOW, HOUR - 1)
@@ -185,12 +185,12 @@ def test_odd_roles_and_times_are_refused(authority: CertificateAuthority) -> Non
         authority.issue(csr, "n", "worker", "c", late + 11 * DAY)
 
 
-def test_a_ca_without_a_key(authority: CertificateAuthority) -> None:
-    with pytest.raises(CertificateError, match="cannot be read"):
+def test_ca_without_key(authority: CertificateAuthority) -> None:
+    with pytest.raises(CertificateError, match="cannot read the CA"):
         dataclasses.replace(authority, key_pem=b"x").issue(PAIR[1], "n", "worker", "c", NOW)
 
 
-def test_openssl_agrees_on_the_chain(authority: CertificateAuthority, tmp_path) -> None:
+def test_openssl_verifies_chain(authority: CertificateAuthority, tmp_path) -> None:
     (tmp_path / "leaf").write_bytes(authority.issue(PAIR[1], "m1", "manager", "c", NOW))
     for root, good in ((authority, True), (CertificateAuthority.create(NOW), False)):
         (tmp_path / "root").write_bytes(root.cert_pem)

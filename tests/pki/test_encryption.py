@@ -17,7 +17,7 @@ SEALER = AesGcmEncryptor(KEY)
 @pytest.mark.parametrize("sealer", [SEALER, PlaintextEncryptor()], ids=["real", "plain"])
 @settings(max_examples=60)
 @given(data=st.binary(max_size=200), aad=st.binary(max_size=40), other=st.binary(max_size=40))
-def test_round_trip_and_context(sealer, data: bytes, aad: bytes, other: bytes) -> None:
+def test_round_trip_and_associated_data(sealer, data: bytes, aad: bytes, other: bytes) -> None:
     sealed = sealer.encrypt(data, aad)
     assert sealer.decrypt(sealed, aad) == data
     if other != aad:
@@ -27,7 +27,7 @@ def test_round_trip_and_context(sealer, data: bytes, aad: bytes, other: bytes) -
 
 @settings(max_examples=200)
 @given(st.data())
-def test_every_bit_counts(data) -> None:
+def test_any_bit_flip_is_detected(data) -> None:
     sealed = bytearray(SEALER.encrypt(b"some secret text", b"here"))
     sealed[data.draw(st.integers(0, len(sealed) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     with pytest.raises(EncryptionError):
@@ -36,20 +36,20 @@ def test_every_bit_counts(data) -> None:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
-def test_any_bytes_do_not_open(data: bytes) -> None:
+def test_arbitrary_bytes_fail_to_decrypt(data: bytes) -> None:
     for encryptor in (SEALER, PlaintextEncryptor()):
         with pytest.raises(EncryptionError):
             encryptor.decrypt(data)
 
 
-def test_sizes_and_difference() -> None:
+def test_ciphertext_size_and_randomization() -> None:
     one, two = SEALER.encrypt(b"x"), SEALER.encrypt(b"x")
     assert one != two
     assert len(one) == 1 + encryption.OVERHEAD
     assert b"secret text" not in SEALER.encrypt(b"secret text")
 
 
-def test_another_process_opens_it_and_another_key_does_not() -> None:
+def test_decryption_needs_same_key_but_not_same_instance() -> None:
     sealed = SEALER.encrypt(b"x")
     assert AesGcmEncryptor(KEY).decrypt(sealed) == b"x"
     with pytest.raises(EncryptionError, match="does not have"):
@@ -57,7 +57,7 @@ def test_another_process_opens_it_and_another_key_does_not() -> None:
     assert AesGcmEncryptor(OTHER, KEY).decrypt(sealed) == b"x"
 
 
-def test_salts_change_before_nonces_wear_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_salt_rotates_before_nonce_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(encryption, "_MESSAGES_PER_SALT", 3)
     encryptor = AesGcmEncryptor(KEY)
     made = [encryptor.encrypt(b"x") for _ in range(300)]
@@ -71,7 +71,7 @@ def test_key_sizes() -> None:
             AesGcmEncryptor(*keys)
 
 
-def test_without_autolock_the_file_opens_itself(store) -> None:
+def test_key_file_loads_without_autolock(store) -> None:
     made = DataKeys.create(store)
     assert DataKeys.load(store) == made
     assert made.encryptor().decrypt(DataKeys.load(store).encryptor().encrypt(b"x")) == b"x"
@@ -84,7 +84,7 @@ def test_autolock(store) -> None:
     made = DataKeys.create(store, kek)
     with pytest.raises(LockedError, match="locked"):
         DataKeys.load(store)
-    with pytest.raises(EncryptionError, match="not this cluster's current one"):
+    with pytest.raises(EncryptionError, match="invalid unlock key"):
         DataKeys.load(store, b"x" * 32)
     assert DataKeys.load(store, kek).keys == made.keys
     text = store.files[encryption.KEY_FILE].decode()
@@ -105,12 +105,12 @@ def test_autolock(store) -> None:
         b'{"autolock": false, "keys": ["AAAA"], "kek": "AAAA"}',
     ],
 )
-def test_a_damaged_file_is_a_sentence(store, damage: bytes) -> None:
+def test_corrupt_key_file_raises_encryption_error(store, damage: bytes) -> None:
     store.files[encryption.KEY_FILE] = damage
     with pytest.raises(EncryptionError):
         DataKeys.load(store, b"k" * 32)
 
 
-def test_no_file(store) -> None:
+def test_missing_key_file(store) -> None:
     with pytest.raises(EncryptionError, match="has not joined"):
         DataKeys.load(store)

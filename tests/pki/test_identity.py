@@ -21,7 +21,7 @@ def node(authority: CertificateAuthority, node_id="n1", role="worker", cluster="
     return NodeIdentity(authority.issue(csr, node_id, role, cluster, NOW), key, authority.cert_pem)
 
 
-def test_saved_and_loaded_sealed(authority: CertificateAuthority, store) -> None:
+def test_identity_is_saved_encrypted(authority: CertificateAuthority, store) -> None:
     mine = node(authority)
     mine.save(store, SEALER)
     assert NodeIdentity.load(store, SEALER) == mine
@@ -33,18 +33,18 @@ def test_saved_and_loaded_sealed(authority: CertificateAuthority, store) -> None
         NodeIdentity.load(store, AesGcmEncryptor(b"x" * 32))
 
 
-def test_never_joined_and_nonsense(store) -> None:
+def test_missing_or_invalid_identity_file(store) -> None:
     with pytest.raises(FileNotFoundError):
         NodeIdentity.load(store, SEALER)
     for nonsense in (b"", b"[]", b"{}", b'{"cert": 1}', b'{"cert": "AA=="}'):
         store.files[identity.IDENTITY_FILE] = PlaintextEncryptor().encrypt(nonsense, identity._AAD)
-        with pytest.raises(EncryptionError, match="something else"):
+        with pytest.raises(EncryptionError, match="invalid format"):
             NodeIdentity.load(store, PlaintextEncryptor())
 
 
-def test_check_finds_what_does_not_fit(authority: CertificateAuthority) -> None:
+def test_check_detects_mismatches(authority: CertificateAuthority) -> None:
     mine, other = node(authority), node(authority)
-    with pytest.raises(CertificateError, match="another key"):
+    with pytest.raises(CertificateError, match="does not match this node's private key"):
         dataclasses.replace(mine, key_pem=other.key_pem).check(NOW)
     with pytest.raises(CertificateError, match="not signed"):
         dataclasses.replace(mine, bundle_pem=CertificateAuthority.create(NOW).cert_pem).check(NOW)
@@ -52,12 +52,12 @@ def test_check_finds_what_does_not_fit(authority: CertificateAuthority) -> None:
         mine.check(NOW + 91 * DAY)
     with pytest.raises(CertificateError, match="clocks"):
         mine.check(NOW - 2 * BACKDATE)
-    with pytest.raises(CertificateError, match="cannot be read"):
+    with pytest.raises(CertificateError, match="cannot read the node's identity"):
         dataclasses.replace(mine, key_pem=b"?").check(NOW)
 
 
 @given(st.floats(0, 1, exclude_max=True))
-def test_renewal_between_half_and_four_fifths(chance: float) -> None:
+def test_renewal_is_at_50_to_80_percent_of_lifetime(chance: float) -> None:
     when = renewal_time(CERTIFICATE, chance)
     assert NOW + 45 * DAY <= when <= NOW + 72 * DAY
 
@@ -65,12 +65,12 @@ def test_renewal_between_half_and_four_fifths(chance: float) -> None:
 CERTIFICATE = node(CertificateAuthority.create(NOW)).certificate
 
 
-def test_swap_takes_only_the_same_node(authority: CertificateAuthority) -> None:
+def test_swap_rejects_another_node(authority: CertificateAuthority) -> None:
     live = IdentityHolder(node(authority))
     before = live.client_context(), live.server_context()
     assert before == (live.client_context(), live.server_context())
     for unauthenticated in (node(authority, "n2"), node(authority, cluster="c2")):
-        with pytest.raises(CertificateError, match="not this node's"):
+        with pytest.raises(CertificateError, match="not for this node"):
             live.swap(unauthenticated)
     live.swap(node(authority, role="manager"))
     assert live.certificate.role == "manager"
@@ -79,9 +79,9 @@ def test_swap_takes_only_the_same_node(authority: CertificateAuthority) -> None:
     assert (live.node_id, live.cluster_id) == ("n1", "c")
 
 
-def test_broken_parts_are_sentences(authority: CertificateAuthority) -> None:
+def test_invalid_pem_raises_certificate_error(authority: CertificateAuthority) -> None:
     mine, other = node(authority), node(authority)
-    with pytest.raises(CertificateError, match="cannot be used together"):
+    with pytest.raises(CertificateError, match="cannot load the node's key and certificate"):
         IdentityHolder(dataclasses.replace(mine, key_pem=other.key_pem))
     with pytest.raises(CertificateError, match="CA bundle"):
         IdentityHolder(dataclasses.replace(mine, bundle_pem=b"junk"))

@@ -1,4 +1,4 @@
-"""Calls of strangers are bounded, honest ones pass: in virtual time."""
+"""Rate limiting of unauthenticated calls, in virtual time."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
 EACH, TOTAL = Rate(burst=10, per_second=2), Rate(burst=30, per_second=20)
 
 
-def test_a_burst_passes_then_the_rate_holds() -> None:
+def test_burst_then_sustained_rate() -> None:
     limit = RateLimiter(EACH, TOTAL)
     assert [limit.admit("a", 100.0) for _ in range(10)] == [0.0] * 10
     assert limit.admit("a", 100.0) == pytest.approx(0.5)
@@ -21,7 +21,7 @@ def test_a_burst_passes_then_the_rate_holds() -> None:
     assert limit.admit("a", 10_000.0) == 0.0
 
 
-def test_a_flood_from_one_source_keeps_nobody_else_out() -> None:
+def test_one_source_cannot_starve_others() -> None:
     limit = RateLimiter(EACH, TOTAL)
     now, served = 0.0, 0
     for step in range(10_000):
@@ -32,7 +32,7 @@ def test_a_flood_from_one_source_keeps_nobody_else_out() -> None:
     assert served <= 10 + 2 * now + 1
 
 
-def test_many_sources_are_bounded_together() -> None:
+def test_total_limit_spans_sources() -> None:
     limit = RateLimiter(EACH, TOTAL, sources=100)
     served = sum(limit.admit(f"{n}", n / 1000) == 0.0 for n in range(10_000))
     assert 30 <= served <= 30 + 20 * 10 + 1
@@ -41,7 +41,7 @@ def test_many_sources_are_bounded_together() -> None:
 
 @settings(derandomize=True, max_examples=100, database=None)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.floats(-1, 5)), max_size=100))
-def test_who_waits_as_told_is_served_and_the_bound_holds(calls: list[tuple[str, float]]) -> None:
+def test_retry_after_wait_succeeds_and_limit_holds(calls: list[tuple[str, float]]) -> None:
     limit = RateLimiter(EACH, TOTAL)
     now, latest, served = 0.0, 0.0, dict.fromkeys("abc", 0)
     for source, step in calls:
@@ -53,11 +53,11 @@ def test_who_waits_as_told_is_served_and_the_bound_holds(calls: list[tuple[str, 
         if wait:
             now += wait
             latest = max(latest, now)
-            # Only the total can have been the reason again, and nobody else has called since.
+            # Only the total limit can reject it again, and there has been no other call since.
             again = limit.admit(source, now)
             assert again == 0.0 or again < wait + 1
             served[source] += again == 0.0
-    # Clocks that go back must not mint tokens without end: at most what flowed in forwards.
+    # A clock that goes backwards must not mint tokens: only forward steps add any.
     forwards = latest + sum(max(0.0, -step) for _, step in calls)
     assert all(count <= 10 + 2 * forwards + 1 for count in served.values())
 
@@ -73,5 +73,5 @@ def test_who_waits_as_told_is_served_and_the_bound_holds(calls: list[tuple[str, 
         ("a name", "a name"),
     ],
 )
-def test_what_counts_as_one_source(host: str, source: str) -> None:
+def test_source_key(host: str, source: str) -> None:
     assert source_key(host) == source

@@ -21,21 +21,21 @@ def test_round_trip(digest: bytes, secret: bytes) -> None:
     assert text == tokens.parse_token(text).text()
 
 
-def test_the_form_is_swarms() -> None:
-    # Base 36 of the largest values, by hand: 36^50 > 2^256 and 36^25 > 2^128.
+def test_format_matches_swarm() -> None:
+    # The largest values fit: 36^50 > 2^256 and 36^25 > 2^128.
     text = tokens.make_token(b"\xff" * 32, lambda size: b"\x00" * 15 + b"\x24")
     assert text.startswith("SWMTKN-1-6dp5qcb22im238nr3wvp0ic7q99w035jmy2iw7i6n43d37jtof-")
     assert text.endswith("-" + "0" * 23 + "10")
 
 
-def test_secrets_are_not_shown() -> None:
+def test_repr_hides_secrets() -> None:
     token = tokens.parse_token(tokens.make_token(DIGEST, lambda size: b"\xaa" * size))
     assert "aa" not in repr(token).split("digest")[1].rpartition("'")[2]
     assert "secret" not in repr(token)
 
 
 @given(st.text(max_size=120))
-def test_any_text_is_a_token_or_refused(text: str) -> None:
+def test_arbitrary_text_parses_or_is_rejected(text: str) -> None:
     with pytest.raises(TokenError) as caught:
         tokens.parse_token(text)
     assert len(text) < 12 or text not in str(caught.value)
@@ -43,7 +43,7 @@ def test_any_text_is_a_token_or_refused(text: str) -> None:
 
 @given(st.text("0123456789abcdefghijklmnopqrstuvwxyz", min_size=50, max_size=50),
        st.text("0123456789abcdefghijklmnopqrstuvwxyz", min_size=25, max_size=25))  # fmt: skip
-def test_any_digits_are_a_token_or_too_large(digest: str, secret: str) -> None:
+def test_arbitrary_digits_parse_or_overflow(digest: str, secret: str) -> None:
     text = f"SWMTKN-1-{digest}-{secret}"
     if int(digest, 36) < 1 << 256 and int(secret, 36) < 1 << 128:
         assert tokens.parse_token(text).text() == text

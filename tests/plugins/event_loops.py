@@ -43,7 +43,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
 
 def virtual_now() -> float:
-    """The clock of a test marked `virtual_time`."""
+    """Return the virtual time of a test marked `virtual_time`."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualTimeLoop), "mark the test with @pytest.mark.virtual_time"
     return loop.time()

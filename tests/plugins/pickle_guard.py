@@ -15,10 +15,10 @@ LIBRARY = pysyncobj.pickle
 
 
 class PickleGuard:
-    """Unpickling runs code for whoever made the bytes: in this process every way to it raises.
+    """Makes every unpickling function in this process raise, since unpickling executes arbitrary code.
 
-    `seen` remembers attempts, since pysyncobj swallows what its loaders raise. `lifted` is for tests that show
-    what the stock library does.
+    `seen` records attempts, because pysyncobj swallows its loaders' exceptions. `uninstall` is for tests that
+    demonstrate the stock library's behavior.
     """
 
     NAMES = ("load", "loads", "_load", "_loads", "Unpickler", "_Unpickler")
@@ -39,11 +39,11 @@ class PickleGuard:
         self.seen.append("something was unpickled")
         raise AssertionError("something was unpickled")
 
-    def stand(self) -> None:
+    def install(self) -> None:
         for name, refuser in self.refusers.items():
             setattr(pickle, name, refuser)
 
-    def lift(self) -> None:
+    def uninstall(self) -> None:
         for name, real in self.real.items():
             setattr(pickle, name, real)
 
@@ -51,9 +51,9 @@ class PickleGuard:
 @pytest.fixture(scope="session", autouse=True)
 def pickle_guard() -> Iterator[PickleGuard]:
     guard = PickleGuard()
-    guard.stand()
+    guard.install()
     yield guard
-    guard.lift()
+    guard.uninstall()
 
 
 @pytest.fixture(autouse=True)
@@ -65,7 +65,7 @@ def nothing_is_unpickled(pickle_guard: PickleGuard) -> Iterator[None]:
 
 @pytest.fixture
 def pickle_allowed(pickle_guard: PickleGuard) -> Iterator[None]:
-    """For the tests of the stock library only."""
-    pickle_guard.lift()
+    """Allow unpickling. Only for tests of the stock library."""
+    pickle_guard.uninstall()
     yield
-    pickle_guard.stand()
+    pickle_guard.install()

@@ -25,7 +25,7 @@ TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
 
 
 def missing_programs(**packages: str) -> str:
-    """Names the Debian packages to install for the programs (keyword names) that are not on PATH."""
+    """Name the Debian packages to install for the programs (keyword names) that are not on PATH."""
     missing = sorted({package for program, package in packages.items() if shutil.which(program) is None})
     return f"needs {', '.join(missing)} (`make test` installs that when run as root)" if missing else ""
 

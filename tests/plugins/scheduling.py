@@ -11,7 +11,7 @@ from xdist.scheduler import LoadFileScheduling
 from swarmpy.lab.processes import timeout_scale
 
 LAB_TIMEOUT_FACTOR = 4
-"""A lab test's timeout is only meant to end a hang, so it leaves room for a machine that slows down."""
+"""A lab test's timeout only has to end a hang, so it allows for a slow machine."""
 
 
 INDEPENDENT = ("tests/sim/", "tests/fuzz/")

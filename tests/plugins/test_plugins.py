@@ -102,6 +102,6 @@ async def test_virtual_time_counts_timers_but_not_stalls() -> None:
     assert virtual_now() - started == pytest.approx(0.05, abs=0.005)
 
 
-async def test_virtual_time_must_be_asked_for() -> None:
+async def test_virtual_time_requires_marker() -> None:
     with pytest.raises(AssertionError, match="mark the test"):
         virtual_now()

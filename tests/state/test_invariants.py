@@ -1,4 +1,4 @@
-"""Every invariant catches what it is there for."""
+"""Each invariant detects the violation that it targets."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ BAD = [
 
 
 @pytest.mark.parametrize(("name", "bad"), BAD, ids=[name for name, _ in BAD])
-def test_each_rule_catches_its_fault(name, bad):
+def test_state_invariant_detects_violation(name, bad):
     found = {violation.name for violation in check(bad)}
     assert name in found
 
@@ -133,11 +133,11 @@ STEPS = [
 
 
 @pytest.mark.parametrize(("name", "old", "new"), STEPS)
-def test_each_step_rule_catches_its_fault(name, old, new):
+def test_transition_invariant_detects_violation(name, old, new):
     assert name in {violation.name for violation in check_transition(old, new)}
 
 
-def test_all_rules_are_tested_and_good_worlds_pass():
+def test_all_invariants_are_covered_and_valid_states_pass():
     assert {name for name, _, _ in INVARIANTS} == {name for name, _ in BAD}
     assert {name for name, _, _ in TRANSITION_INVARIANTS} == {name for name, _, _ in STEPS}
     assert check(ClusterState()) == check(START) == check(cluster_state(NODE, ATTACHABLE, GUEST)) == []

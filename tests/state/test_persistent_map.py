@@ -1,4 +1,4 @@
-"""Shared rows against plain dicts, and what two tables are said to differ in against what they do."""
+"""`PersistentMap` checked against plain dicts, and `changed_ids` against a full comparison."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MOVES = st.lists(
 
 @pytest.fixture(autouse=True, scope="module")
 def small_ones_are_large():
-    """The machinery for large mappings, on small ones."""
+    """Lower the size threshold, so that small maps use structural sharing."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(persistent_map, "MIN_SHARED_SIZE", 6)
         patch.setattr(persistent_map, "COMPACTION_RATIO", 2)
@@ -30,7 +30,7 @@ def small_ones_are_large():
 
 @settings(max_examples=400, deadline=None)
 @given(st.dictionaries(KEYS, st.integers(0, 9), max_size=40), st.lists(MOVES, max_size=10))
-def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edits):
+def test_map_matches_dict_and_old_versions_are_unchanged(first, edits):
     shared, plain, history = dict(first), dict(first), []
     for moves in edits:
         history.append((shared, dict(plain)))
@@ -41,7 +41,7 @@ def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edi
             elif what == "pop":
                 assert edit.pop(key, None) == plain.pop(key, None)
             else:
-                list(shared.values())  # merges it: nobody may notice
+                list(shared.values())  # forces a merge, which must not be observable
             assert (edit.get(key), key in edit) == (plain.get(key), key in plain)
         shared = finish_edit(edit)
         for key in (f"k{number}" for number in range(40)):
@@ -56,7 +56,7 @@ def test_rows_are_what_a_dict_would_be_and_old_ones_stay_as_they_were(first, edi
         assert old == then
 
 
-def test_a_large_mapping_is_not_copied_for_a_small_change():
+def test_small_edit_does_not_copy_large_map():
     big = {f"n{number}": number for number in range(100)}
     edit = begin_edit(big)
     edit["more"] = 1
@@ -80,8 +80,8 @@ CHANGES = st.lists(st.one_of(
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 50), CHANGES), min_size=1, max_size=50), st.data())
-def test_whatever_differs_between_two_worlds_is_said(story, data):
-    """Worlds branch: drafts of plans, and what was committed instead."""
+def test_changed_ids_includes_every_difference(story, data):
+    """Histories branch: a planner's drafts differ from what is committed."""
     states = [ClusterState()]
     for back, changes in story:
         states.append(states[max(0, len(states) - 1 - back)].with_changes(changes, at=len(states)))
@@ -93,7 +93,7 @@ def test_whatever_differs_between_two_worlds_is_said(story, data):
         assert said <= touched
 
 
-def test_a_close_relative_is_not_looked_through():
+def test_related_tables_are_diffed_without_a_scan():
     before = ClusterState().with_changes([Put(Node(id=f"n{number}")) for number in range(50)])
     draft = before.with_changes([Put(Node(id="n1"))]).with_changes([Delete("node", "n2")])
     after = before.with_changes([Put(Node(id="n3"))])
@@ -101,7 +101,7 @@ def test_a_close_relative_is_not_looked_through():
     assert changed_ids(after.nodes, after.nodes) == set()
 
 
-def test_strangers_are_looked_through():
+def test_unrelated_tables_are_scanned():
     before = ClusterState().with_changes([Put(Node(id=f"n{number}")) for number in range(5)]).nodes
     assert changed_ids(before, Table(dict(before.rows))) == set()
     assert changed_ids(before, Table({**before.rows, "n1": Node(id="n1")})) == {"n1"}

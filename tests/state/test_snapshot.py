@@ -1,4 +1,4 @@
-"""The immutable world: apply, indexes, images."""
+"""The immutable cluster state: apply, indexes and serialization."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def objects(draw):
     if kind == "node":
         return Node(id=f"n-{key}")
     if kind == "service":
-        # One name per id, as admission sees to.
+        # One name per ID, as admission guarantees.
         vips = tuple(Vip(item, "10.0.0.2/24") for item in draw(st.sets(st.sampled_from("xyz"), max_size=2)))
         name = f"{draw(st.sampled_from(['web', 'WEB', 'db']))}-{key}"
         return Service(id=f"s-{key}", spec="{}", name=name, vips=vips)
@@ -71,7 +71,7 @@ def test_apply_is_deterministic_and_images_round_trip(batches):
 
 @settings(max_examples=150, deadline=None)
 @given(BATCHES, CHANGES)
-def test_indexes_equal_their_recomputation_and_nothing_old_changes(batches, more):
+def test_indexes_match_rebuild_and_old_states_are_unchanged(batches, more):
     state = run(batches)
     image = save(state)
     after = run([more], state)
@@ -84,7 +84,7 @@ def test_indexes_equal_their_recomputation_and_nothing_old_changes(batches, more
 
 @settings(max_examples=100, deadline=None)
 @given(BATCHES, CHANGES)
-def test_a_draft_differs_from_the_commit_only_in_its_version(batches, more):
+def test_draft_differs_from_commit_only_in_version(batches, more):
     state = run(batches)
     draft = state.with_changes(more, at=5000)
     assert draft.version == state.version
@@ -93,7 +93,7 @@ def test_a_draft_differs_from_the_commit_only_in_its_version(batches, more):
     assert list(draft.services) == list(committed.services)
 
 
-def test_a_batch_for_another_world_changes_nothing():
+def test_batch_for_another_version_is_rejected():
     state = run([[Put(Node(id="n"))]])
     stale = Batch(based_on=state.version - 1, at=9999, changes=(Delete("node", "n"),))
     assert apply(state, stale, 50) == (state, False)
@@ -108,7 +108,7 @@ def test_versions_and_times():
     assert after.at == 1001
 
 
-def test_what_did_not_change_is_shared():
+def test_unchanged_data_is_shared():
     first = Task(id="a", service_id="s", service_name="web", node_id="n")
     other = Task(id="b", service_id="r", service_name="db", node_id="m")
     state = run([[Put(first), Put(other)]])
@@ -130,7 +130,7 @@ def test_names_ignore_case_and_are_free_after_removal():
 
 
 @pytest.mark.parametrize("each", [1, 7, 1000])
-def test_requests_are_remembered_up_to_a_bound(each):
+def test_request_cache_is_bounded(each):
     state = loaded = ClusterState()
     for start in range(0, MAX_REQUESTS + 2 * CHUNK_SIZE, each):
         requests = tuple(RequestRecord(f"r{number}", "x", 1) for number in range(start, start + each))
@@ -142,7 +142,7 @@ def test_requests_are_remembered_up_to_a_bound(each):
     assert state.requests.get(f"r{last}")
     assert state.requests.get(f"r{last - MAX_REQUESTS + 1}")
     assert state.requests.get("r0") is None
-    assert loaded.requests == state.requests, "who came from a snapshot remembers the same ones"
+    assert loaded.requests == state.requests, "a restored state must have the same requests"
 
 
 def test_iteration_is_by_id():
@@ -154,13 +154,13 @@ def test_iteration_is_by_id():
     assert state.object("cluster", "c") is None
 
 
-def test_a_wrong_image_is_refused_with_the_path():
-    with pytest.raises(CodecError, match="Image"):
+def test_invalid_image_error_includes_path():
+    with pytest.raises(CodecError, match="SnapshotChunk"):
         load(b"\x81\xa7version\xa1x")
 
 
-def test_an_image_goes_in_parts_that_are_each_coded_soon():
-    """While the codec works nothing else of the process runs: no call has more than so many objects."""
+def test_image_chunks_are_bounded():
+    """A codec call blocks the whole process, so each handles a limited number of objects."""
     puts = [
         Put(Task(id=f"t{number:04}", service_id="s", service_name="web"))
         for number in range(2 * MAX_CHUNK_OBJECTS + 1)
@@ -172,18 +172,18 @@ def test_an_image_goes_in_parts_that_are_each_coded_soon():
     assert load(image) == state
 
 
-def test_an_image_of_one_piece_from_before_is_read():
+def test_legacy_unchunked_image_loads():
     state = run([[Put(Cluster(id="c")), Put(Node(id="n")), Put(Service(id="s", name="web", spec="{}"))]])
     whole = SnapshotChunk(version=state.version, at=state.at, cluster=state.cluster, nodes=tuple(state.nodes),
                       services=tuple(state.services))  # fmt: skip
     assert load(codec.encode(whole)) == state
 
 
-def test_an_image_that_is_cut_short_is_refused():
+def test_truncated_image_is_rejected():
     image = bytes(save(run([[Put(Cluster(id="c")), Put(Node(id="n"))]])))
     ends = [at for at in range(len(image)) if not raises(image[:at])]
     first = len(MAGIC) + 4 + int.from_bytes(image[4:8], "big")
-    assert ends == [first], "only a part less is an image, too: whoever keeps images keeps their lengths"
+    assert ends == [first], "only truncation at a chunk boundary loads; storage must check the length"
 
 
 def raises(image: bytes) -> bool:

@@ -1,7 +1,9 @@
-"""What managers keep, field by field. Some version wrote it, and each later one must read it; while a cluster is
-upgraded, an earlier one must read what the later one writes, unless something new was asked for.
+"""Compatibility of the fields stored in the Raft log and snapshots.
 
-`kept.txt` has a section for each version that brought something. Whoever adds a field adds its line to the last one.
+Every version must read what earlier ones wrote. During an upgrade, an older version must also read what a
+newer one writes, unless a new feature is used.
+
+`kept.txt` has a section per version. Add a line for each new field to the last section.
 """
 
 from __future__ import annotations
@@ -22,12 +24,12 @@ from swarmpy.state.serialization import SnapshotChunk
 
 KEPT = Path(__file__).with_name("kept.txt")
 SAID = {NodeDescription, TaskStatus, PortStatus, Resource}
-"""What nodes say, and say again to each new leader: a field that is left out comes back."""
+"""Structs that nodes report again to each new leader, so a dropped field is restored."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")
 
 
 def types(*roots: type) -> list[type]:
-    """All structs and enumerations that these are made of."""
+    """Return all structs and enums reachable from `roots`."""
     found: dict[type, None] = {}
 
     def visit(kind: Any) -> None:
@@ -48,14 +50,14 @@ def types(*roots: type) -> list[type]:
 
 
 def spelled(annotation: Any) -> str:
-    """An annotation as it is written in source code; ImagePart's are generated."""
+    """Format an annotation as in source code. Those of `SnapshotChunk` are generated."""
     return re.sub(
         r"(?:\w+\.)+(?=\w)", "", annotation.__name__ if type(annotation) is type else str(annotation)
     )
 
 
 def lines(kind: type) -> Iterator[str]:
-    """Its fields or members, as they are kept."""
+    """Yield the type's fields or members in the format of `kept.txt`."""
     if issubclass(kind, enum.Enum):
         yield from (f"{kind.__name__}.{item.name} = {item.value!r}" for item in kind)
         return
@@ -77,23 +79,23 @@ def lines(kind: type) -> Iterator[str]:
         yield line
 
 
-def test_what_was_kept_once_is_read_for_ever() -> None:
+def test_stored_fields_stay_compatible() -> None:
     now = [line for kind in types(Batch, SnapshotChunk) for line in lines(kind)]
     first, *later = KEPT.read_text().split("# ")[1:]
     before = [line for section in (first, *later) for line in section.splitlines()[1:] if line]
-    assert set(before) - set(now) == set(), "logs and snapshots hold these: they cannot go or change"
+    assert set(before) - set(now) == set(), "stored fields must not be removed or changed"
     assert set(now) - set(before) == set(), f"these are new: add them to the last section of {KEPT.name}"
     known = {line.partition(".")[0] for line in first.splitlines()}
     for section in later:
         added = [line for line in section.splitlines()[1:] if ": " in line]
         for line in (line for line in added if line.partition(".")[0] in known):
             assert line.endswith(tuple(f" = {value}" for value in EMPTY)), (
-                f"{line}: a new field's default is empty"
+                f"{line}: a new field must have an empty default"
             )
         known |= {line.partition(".")[0] for line in added}
 
 
-def test_all_that_managers_decide_is_read_whole_or_not_at_all() -> None:
+def test_manager_owned_structs_are_strict() -> None:
     structs = {item for item in types(Batch, SnapshotChunk) if issubclass(item, msgspec.Struct)}
     loose = {struct for struct in structs if not struct.__struct_config__.forbid_unknown_fields}
     assert loose == SAID

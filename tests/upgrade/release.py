@@ -20,7 +20,7 @@ STATE = Path(__file__).with_name("state-0.1.0.tar.gz")
 
 
 def check_out(directory: Path) -> tuple[str, ...]:
-    """Unpack the release. Returns the words that make a daemon run it."""
+    """Unpack the release, and return the command prefix that makes a daemon run it."""
     root = Path(__file__).parents[2]
     archive = subprocess.run(["git", "archive", COMMIT, "swarmpy"], cwd=root, check=True, capture_output=True)
     directory.mkdir(exist_ok=True)
@@ -29,7 +29,7 @@ def check_out(directory: Path) -> tuple[str, ...]:
 
 
 def form(lab: Lab, release: tuple[str, ...]) -> Cluster:
-    """Make a cluster of that release on a lab that has none."""
+    """Form a cluster of that release on a lab that has none."""
     lab_cluster.bootstrap(lab, print, wrapper=release)
     return Cluster(lab)
 

@@ -1,4 +1,4 @@
-"""A state directory that version 0.1.0 wrote opens whole."""
+"""A state directory written by version 0.1.0 loads completely."""
 
 import subprocess
 
@@ -16,7 +16,7 @@ from tests.adapters.raft.one_member import leading
 from tests.upgrade.release import STATE
 
 
-async def test_the_state_directory_of_the_first_release_opens_whole(tmp_path):
+async def test_state_directory_of_first_release_loads(tmp_path):
     subprocess.run(["tar", "-xzf", STATE, "--no-same-owner", "-C", tmp_path], check=True)
     assert any("snap" in path.name for path in (tmp_path / "raft").iterdir())
     disk, store = FileDisk(tmp_path), Store()

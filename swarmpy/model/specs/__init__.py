@@ -1,10 +1,10 @@
-"""Typed views of Docker's specs: what users ask for.
+"""Typed views of Docker's specs.
 
-A spec is stored and returned as the JSON text that was sent, unknown fields included. Code that
-decides reads it through these views, which are strict about types and silent about fields they do not know.
-Defaults are applied where they are used: the functions at the end of a class give the effective value.
-Durations are integer nanoseconds, CPU is nano-CPUs, memory is bytes, as in Docker's API.
-What does not belong here: validation beyond types (plan/admission), rendering (api/).
+A spec is stored and returned as the JSON that was sent, including unknown fields. The views check types and
+ignore unknown fields; further validation is in plan/admission. Defaults are applied on use, by properties
+that return the effective value.
+
+As in Docker's API, durations are integer nanoseconds, CPU is in nano-CPUs and memory is in bytes.
 """
 
 from __future__ import annotations

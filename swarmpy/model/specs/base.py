@@ -1,4 +1,4 @@
-"""What all specs share: base struct, stored text, cached typed view. See the package's charter."""
+"""The base struct of all specs, their stored JSON form, and cached typed views."""
 
 from __future__ import annotations
 
@@ -17,34 +17,38 @@ SECOND = 1_000_000_000
 Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 UInt64 = Annotated[int, msgspec.Meta(ge=0)]
 UInt32 = Annotated[int, msgspec.Meta(ge=0, le=2**32 - 1)]
-"""Numbers as Go's clients know them: one that is too large, once stored, would break their every listing.
-None at all may be above 2**64 - 1."""
+"""Go's integer types. Storing an out-of-range value would break every listing in Go clients. No number may
+exceed 2**64 - 1.
+"""
 
 
 class Spec(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
-    """Base: PascalCase names, frozen, unknown fields ignored."""
+    """Base class of specs: frozen, with PascalCase field names, ignoring unknown fields."""
 
 
 S = TypeVar("S", bound=Spec)
 
 
 def _without_nulls(value: Any) -> Any:
-    """Go's clients send null where they mean absent. Raises InvalidArgument for numbers beyond 64 bits."""
+    """Drop nulls, which Go clients send for absent values. Raises InvalidArgument for numbers over 64
+    bits.
+    """
     if isinstance(value, dict):
         return {key: _without_nulls(item) for key, item in value.items() if item is not None}
     if isinstance(value, list):
         return [_without_nulls(item) for item in value if item is not None]
     if isinstance(value, int) and not -(2**63) <= value < 2**64:
-        raise InvalidArgument(
-            f"invalid number {str(value)[:40]}: numbers of more than 64 bits are not known to clients"
-        )
+        raise InvalidArgument(f"invalid number {str(value)[:40]}: value does not fit in 64 bits")
     return value
 
 
 def normalize_keys(kind: type[msgspec.Struct], raw: Any) -> Any:
-    """The object with its fields spelled as the API spells them. Go reads field names in any case, and
-    clients rely on it: docker-py sends the mode of a service as `{"replicated": ..}`. Of one field that is
-    there twice the last counts. What `kind` does not know stays, and so do the keys of labels and options."""
+    """Return `raw` with field names in the API's canonical case.
+
+    Go matches field names case-insensitively and clients rely on it: docker-py sends `{"replicated": ..}` as
+    a service mode. The last of duplicate fields wins. Fields unknown to `kind`, and label and option keys,
+    are unchanged.
+    """
     return _normalize_keys(_field_names(kind), raw)
 
 
@@ -62,7 +66,7 @@ def _normalize_keys(names: Any, raw: Any) -> Any:
 
 @lru_cache(maxsize=64)
 def _field_names(kind: type[msgspec.Struct]) -> Mapping[str, tuple[str, Any]]:
-    """By lower-case name: each field's own name, and the fields of what is in it."""
+    """Map each lower-case field name to its canonical name and its nested fields."""
     names: Mapping[str, tuple[str, Any]] = _field_names_of(msgspec.inspect.type_info(kind))
     return names
 
@@ -81,12 +85,12 @@ def _field_names_of(type_info: msgspec.inspect.Type) -> Any:
 
 
 def compact_json(raw: Any) -> str:
-    """The JSON text under which a spec is stored: key order as sent, no spaces."""
+    """Serialize a spec for storage, preserving key order and omitting whitespace."""
     return json.dumps(raw, separators=(",", ":"), ensure_ascii=False)
 
 
 def view(kind: type[S], text: str) -> S:
-    """The typed view of a stored spec. Raises InvalidArgument with the path of what is wrong."""
+    """Return the typed view of a stored spec. Raises InvalidArgument with the path of the invalid field."""
     result: S = _cached_view(kind, text)
     return result
 
@@ -97,17 +101,17 @@ def _cached_view(kind: type[Spec], text: str) -> Any:
 
 
 def parse_spec(text: str) -> Any:
-    """A sent spec as JSON has it, without nulls. Raises InvalidArgument."""
+    """Parse a spec's JSON and drop nulls. Raises InvalidArgument."""
     try:
         return _without_nulls(json.loads(text or "{}"))
-    except ValueError as error:  # also a number with more digits than Python converts
-        raise InvalidArgument(f"the spec is not JSON: {error}") from None
+    except ValueError as error:  # includes integers over Python's digit limit
+        raise InvalidArgument(f"the spec is not valid JSON: {error}") from None
     except RecursionError:
         raise InvalidArgument("the spec is nested too deeply") from None
 
 
 def convert_spec(kind: type[S], raw: Any) -> S:
-    """The typed view of what was parsed. Raises InvalidArgument with the path of what is wrong."""
+    """Convert parsed JSON to `kind`. Raises InvalidArgument with the path of the invalid field."""
     try:
         return msgspec.convert(raw, kind)
     except msgspec.ValidationError as error:

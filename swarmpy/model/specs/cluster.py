@@ -1,4 +1,4 @@
-"""The cluster and its nodes. See the package's charter."""
+"""Cluster and node specs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.model.specs.container import LogDriver
 
 
 class NodeSpec(Spec, frozen=True):
-    """What an operator asked of a node."""
+    """Operator-defined settings of a node."""
 
     name: str = ""
     labels: dict[str, str] = {}
@@ -18,37 +18,37 @@ class NodeSpec(Spec, frozen=True):
 
 
 class Orchestration(Spec, frozen=True):
-    """How much task history is kept per slot (default 5; negative keeps all)."""
+    """Number of tasks retained per slot (default 5; negative retains all)."""
 
     task_history_retention_limit: Int64 | None = None
 
 
 class Dispatcher(Spec, frozen=True):
-    """`heartbeat_period`: silence after which a node is down, ns (default 5 s)."""
+    """Dispatcher settings. A node is down after `heartbeat_period` ns without a heartbeat (default 5 s)."""
 
     heartbeat_period: Int64 = 0
 
 
 class CAConfig(Spec, frozen=True):
-    """Certificates: `node_cert_expiry` in ns (default 90 days)."""
+    """CA settings. `node_cert_expiry` is in ns (default 90 days)."""
 
     node_cert_expiry: Int64 = 0
 
 
 class EncryptionConfig(Spec, frozen=True):
-    """Autolock."""
+    """Autolock settings."""
 
     auto_lock_managers: bool = False
 
 
 class TaskDefaults(Spec, frozen=True):
-    """Defaults for tasks that do not say."""
+    """Defaults for settings that a task template omits."""
 
     log_driver: LogDriver | None = None
 
 
 class RaftConfig(Spec, frozen=True):
-    """Raft settings as Docker names them."""
+    """Raft settings, with Docker's field names."""
 
     snapshot_interval: UInt64 = 0
     keep_old_snapshots: UInt64 | None = None
@@ -58,7 +58,7 @@ class RaftConfig(Spec, frozen=True):
 
 
 class SwarmSpec(Spec, frozen=True):
-    """What the cluster as a whole should be."""
+    """Cluster-wide settings."""
 
     name: str = ""
     labels: dict[str, str] = {}
@@ -71,13 +71,13 @@ class SwarmSpec(Spec, frozen=True):
 
     @property
     def history_limit(self) -> int:
-        """Tasks kept per slot, the live one included."""
+        """Number of tasks retained per slot, including the live one."""
         limit = self.orchestration.task_history_retention_limit
         return 5 if limit is None else limit
 
     @property
     def heartbeat_seconds(self) -> float:
-        """Seconds of silence after which a node is down."""
+        """Seconds without a heartbeat after which a node is down."""
         return (self.dispatcher.heartbeat_period or 5 * SECOND) / SECOND
 
     @property
@@ -87,10 +87,10 @@ class SwarmSpec(Spec, frozen=True):
 
 
 def node_view(text: str) -> NodeSpec:
-    """Typed view of a node's spec."""
+    """Return the typed view of a node spec."""
     return view(NodeSpec, text)
 
 
 def swarm_view(text: str) -> SwarmSpec:
-    """Typed view of the cluster's spec."""
+    """Return the typed view of the cluster spec."""
     return view(SwarmSpec, text)

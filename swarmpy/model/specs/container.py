@@ -1,4 +1,4 @@
-"""The container of a task: what the Engine is asked to run. See the package's charter."""
+"""The container spec of a task."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.model.specs.files import ConfigFile, FileReference, SecretFile
 
 
 class Healthcheck(Spec, frozen=True):
-    """How the Engine probes a container; durations in ns, 0 inherits the image's."""
+    """A container health check. Durations are in ns; 0 inherits the image's value."""
 
     test: tuple[str, ...] = ()
     interval: Int64 = 0
@@ -53,11 +53,11 @@ class TmpfsOptions(Spec, frozen=True):
     size_bytes: Int64 = 0
     mode: UInt32 = 0
     options: tuple[tuple[str, ...], ...] = ()
-    """Each a flag, or a key and its value."""
+    """Each option is a flag or a key-value pair."""
 
 
 class Mount(Spec, frozen=True):
-    """A volume, bind or tmpfs in the container."""
+    """A volume, bind or tmpfs mount."""
 
     type: str = "volume"
     source: str = ""
@@ -70,7 +70,7 @@ class Mount(Spec, frozen=True):
 
 
 class DNSConfig(Spec, frozen=True):
-    """What the container's resolv.conf says."""
+    """Settings for the container's resolv.conf."""
 
     nameservers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()
@@ -78,7 +78,7 @@ class DNSConfig(Spec, frozen=True):
 
 
 class Ulimit(Spec, frozen=True):
-    """A process limit."""
+    """A process resource limit."""
 
     name: str = ""
     hard: Int64 = 0
@@ -93,7 +93,7 @@ class LogDriver(Spec, frozen=True):
 
 
 class SELinuxContext(Spec, frozen=True):
-    """The label of the container's processes."""
+    """The SELinux label of the container's processes."""
 
     disable: bool = False
     user: str = ""
@@ -103,14 +103,14 @@ class SELinuxContext(Spec, frozen=True):
 
 
 class SecurityProfile(Spec, frozen=True):
-    """What seccomp or AppArmor is to do: "default", "unconfined", "custom" (the profile); "disabled"."""
+    """A seccomp or AppArmor mode: "default", "unconfined", "custom" (uses `profile`) or "disabled"."""
 
     mode: str = ""
     profile: bytes = b""
 
 
 class Privileges(Spec, frozen=True):
-    """What the container's processes may do beyond their capabilities."""
+    """Security options other than capabilities."""
 
     credential_spec: dict[str, Any] = {}
     selinux_context: SELinuxContext = msgspec.field(default=SELinuxContext(), name="SELinuxContext")
@@ -153,7 +153,7 @@ class ContainerSpec(Spec, frozen=True):
 
     @property
     def files(self) -> tuple[FileReference, ...]:
-        """Its secrets, then its configs."""
+        """The container's secrets, followed by its configs."""
         return (*self.secrets, *self.configs)
 
     @property

@@ -85,5 +85,5 @@ class ConfigFile(FileReference, frozen=True):
 
 
 def file_view(text: str) -> FileSpec:
-    """Typed view of a secret's or config's spec."""
+    """Return the typed view of a secret or config spec."""
     return view(FileSpec, text)

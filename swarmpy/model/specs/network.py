@@ -1,4 +1,4 @@
-"""Networks: driver, subnets, options. See the package's charter."""
+"""Network specs: driver, subnets and options."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import msgspec
 from swarmpy.model.specs.base import Spec, view
 
 MTU_OPTION = "com.docker.network.driver.mtu"
-"""Driver option: the MTU of the underlay, in bytes, where it is not to be found out."""
+"""Driver option that overrides the detected underlay MTU, in bytes."""
 VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
-"""Driver option: the VXLAN id that the network uses; shown, and accepted on create."""
+"""Driver option that holds the network's VXLAN ID. Shown on inspect and accepted on create."""
 
 REMOVED_KEY = "io.swarmpy.removed"
 """Set in the stored spec of a network that was removed while its last tasks were stopping. It is in the spec,
@@ -17,7 +17,7 @@ not in the object, so that managers of version 0.1 can still read the network.""
 
 
 class IPAMConfig(Spec, frozen=True):
-    """A subnet in CIDR notation, and which of its addresses are given away."""
+    """A subnet in CIDR notation and its allocatable addresses."""
 
     subnet: str = ""
     ip_range: str = msgspec.field(default="", name="IPRange")
@@ -26,7 +26,7 @@ class IPAMConfig(Spec, frozen=True):
 
 
 class IPAM(Spec, frozen=True):
-    """Where addresses come from; no config means: from the cluster's pools."""
+    """Address management settings. Without `config`, subnets come from the cluster's address pools."""
 
     driver: str = ""
     options: dict[str, str] = {}
@@ -34,13 +34,13 @@ class IPAM(Spec, frozen=True):
 
 
 class ConfigReference(Spec, frozen=True):
-    """The network whose configuration is taken."""
+    """The network to copy the configuration from."""
 
     network: str = ""
 
 
 class NetworkSpec(Spec, frozen=True):
-    """What a network should be: the body of POST /networks/create."""
+    """A network spec: the body of POST /networks/create."""
 
     name: str = ""
     driver: str = "overlay"
@@ -64,18 +64,19 @@ class NetworkSpec(Spec, frozen=True):
 
     @property
     def encrypted(self) -> bool:
-        """Whether its frames are encrypted between nodes (the option's mere presence counts, as in Docker,
-        unless it says false)."""
+        """Whether traffic between nodes is encrypted. As in Docker, the option's presence enables it, unless
+        its value is false.
+        """
         value = self.options.get("encrypted")
         return value is not None and value.strip().lower() not in {"false", "0", "f"}
 
     @property
     def underlay_mtu(self) -> int:
-        """The underlay's MTU that the user names, 0 to find it out. Not a number counts as 0."""
+        """The user-specified underlay MTU; 0 (auto-detect) if unset or not a number."""
         text = self.options.get(MTU_OPTION, "0")
         return int(text) if text.isascii() and text.isdigit() else 0
 
 
 def network_view(text: str) -> NetworkSpec:
-    """Typed view of a network's spec."""
+    """Return the typed view of a network spec."""
     return view(NetworkSpec, text)

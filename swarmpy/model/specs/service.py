@@ -1,4 +1,4 @@
-"""Services: modes, updates, ports. See the package's charter."""
+"""Service specs: modes, update settings and ports."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
 
 
 class Replicated(Spec, frozen=True):
-    """A number of equal tasks; absent means 1."""
+    """Replicated mode. `replicas` defaults to 1."""
 
     replicas: int | None = None
 
 
 class ReplicatedJob(Spec, frozen=True):
-    """A number of tasks that run to completion."""
+    """Replicated job mode: a number of tasks that run to completion."""
 
     max_concurrent: int | None = None
     total_completions: int | None = None
@@ -26,7 +26,7 @@ class Empty(Spec, frozen=True):
 
 
 class Mode(Spec, frozen=True):
-    """How many tasks and where; exactly one is set, none means replicated."""
+    """A service mode. At most one field is set; the default is replicated."""
 
     replicated: Replicated | None = None
     global_: Empty | None = msgspec.field(default=None, name="Global")
@@ -35,7 +35,7 @@ class Mode(Spec, frozen=True):
 
     @property
     def api_name(self) -> str:
-        """As filters name it: replicated, global, replicated-job or global-job."""
+        """The name used in filters: replicated, global, replicated-job or global-job."""
         if self.global_ is not None:
             return "global"
         if self.replicated_job is not None:
@@ -51,8 +51,10 @@ class Mode(Spec, frozen=True):
 
 
 class UpdateConfig(Spec, frozen=True):
-    """How an update or a rollback rolls through the tasks. In a present object only `monitor` has a
-    default (5 s): parallelism 0 really means all at once."""
+    """Settings of a rolling update or rollback.
+
+    If the object is present, only `monitor` gets a default (5 s): `parallelism` 0 means all tasks at once.
+    """
 
     parallelism: int = 0
     delay: Int64 = 0
@@ -63,10 +65,13 @@ class UpdateConfig(Spec, frozen=True):
 
 
 class Port(Spec, frozen=True):
-    """A published port. `published_port` 0 means: choose one. Beyond Docker: `host_ip` publishes on that
-    address, or that network interface of each node, only; `source` says what the container sees of a client
-    that came through the routing mesh: preserve (its address, the default), snat (the entry node's), local
-    (only the entry node's own tasks answer, and see it)."""
+    """A published port. If `published_port` is 0, one is allocated.
+
+    Two fields extend Docker's. `host_ip` restricts the port to an address, or to an interface on each node.
+    `source` selects the client address that containers see through the routing mesh: "preserve" (the
+    client's, the default), "snat" (the entry node's) or "local" (the client's, and only tasks on the entry
+    node serve).
+    """
 
     name: str = ""
     protocol: str = "tcp"
@@ -78,14 +83,14 @@ class Port(Spec, frozen=True):
 
 
 class EndpointSpec(Spec, frozen=True):
-    """How a service is reached."""
+    """A service's endpoint mode and published ports."""
 
     mode: str = "vip"
     ports: tuple[Port, ...] = ()
 
 
 class ServiceSpec(Spec, frozen=True):
-    """What a service should be."""
+    """The desired configuration of a service."""
 
     name: str = ""
     labels: dict[str, str] = {}
@@ -98,7 +103,7 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def is_global(self) -> bool:
-        """Whether one task runs on every fitting node."""
+        """Whether the service runs one task on every eligible node."""
         return self.mode.global_ is not None
 
     @property
@@ -108,13 +113,13 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def replicas(self) -> int:
-        """Number of tasks of a replicated service (1 where the spec does not say)."""
+        """Number of tasks of a replicated service (default 1)."""
         replicated = self.mode.replicated
         return 1 if replicated is None or replicated.replicas is None else replicated.replicas
 
     @property
     def update(self) -> UpdateConfig:
-        """The effective update configuration (absent object: one at a time)."""
+        """The effective update configuration (default: one task at a time)."""
         return self.update_config or UpdateConfig(parallelism=1)
 
     @property
@@ -124,10 +129,10 @@ class ServiceSpec(Spec, frozen=True):
 
 
 def service_view(text: str) -> ServiceSpec:
-    """Typed view of a service's spec."""
+    """Return the typed view of a service spec."""
     return view(ServiceSpec, text)
 
 
 def endpoint_view(text: str) -> EndpointSpec:
-    """Typed view of an endpoint spec."""
+    """Return the typed view of an endpoint spec."""
     return view(EndpointSpec, text)

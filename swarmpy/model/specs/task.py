@@ -1,4 +1,4 @@
-"""A task's template: container, resources, restarts, placement. See the package's charter."""
+"""Task templates: container, resources, restart policy and placement."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.model.specs.container import ContainerSpec, LogDriver
 
 
 class Limits(Spec, frozen=True):
-    """Upper bounds for a container; 0 is none."""
+    """A container's resource limits; 0 means unlimited."""
 
     nano_cpus: Int64 = msgspec.field(default=0, name="NanoCPUs")
     memory_bytes: Int64 = 0
@@ -19,7 +19,7 @@ class Limits(Spec, frozen=True):
 
 
 class DiscreteResource(Spec, frozen=True):
-    """`Value` units of a counted resource."""
+    """`value` units of a countable resource."""
 
     kind: str = ""
     value: Int64 = 0
@@ -40,7 +40,7 @@ class GenericResource(Spec, frozen=True):
 
 
 class Reservations(Spec, frozen=True):
-    """What a node must have free to take the task."""
+    """Resources that a node must have available to run the task."""
 
     nano_cpus: Int64 = msgspec.field(default=0, name="NanoCPUs")
     memory_bytes: Int64 = 0
@@ -57,7 +57,7 @@ class Resources(Spec, frozen=True):
 
 
 class RestartPolicy(Spec, frozen=True):
-    """When and how often an ended task is replaced. Defaults: any, 5 s, no limit, no window."""
+    """When to replace a terminated task. Defaults: any condition, 5 s delay, no limit, no window."""
 
     condition: str = "any"
     delay: Int64 = 5 * SECOND
@@ -72,7 +72,7 @@ class Spread(Spec, frozen=True):
 
 
 class Preference(Spec, frozen=True):
-    """A placement preference; only spread exists."""
+    """A placement preference. Spread is the only strategy."""
 
     spread: Spread | None = None
 
@@ -85,7 +85,7 @@ class Platform(Spec, frozen=True):
 
 
 class Placement(Spec, frozen=True):
-    """Where tasks may run."""
+    """Placement constraints and preferences."""
 
     constraints: tuple[str, ...] = ()
     preferences: tuple[Preference, ...] = ()
@@ -102,7 +102,7 @@ class NetworkAttachment(Spec, frozen=True):
 
 
 class TaskTemplate(Spec, frozen=True):
-    """What each task of a service is."""
+    """The template from which a service's tasks are created."""
 
     container_spec: ContainerSpec | None = None
     plugin_spec: dict[str, Any] | None = None
@@ -116,10 +116,10 @@ class TaskTemplate(Spec, frozen=True):
 
     @property
     def container(self) -> ContainerSpec:
-        """The container part; an empty one where the template has none."""
+        """The container spec, or an empty one if the template has none."""
         return self.container_spec or ContainerSpec()
 
 
 def template_view(text: str) -> TaskTemplate:
-    """Typed view of a task's template."""
+    """Return the typed view of a task template."""
     return view(TaskTemplate, text)

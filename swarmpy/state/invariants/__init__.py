@@ -1,7 +1,7 @@
-"""Named invariants: what must be true of every world, and of every step from one world to the next.
+"""Invariants of every cluster state and of every transition between two states.
 
-Each has a name and a reason. They are checked in the simulator at every step and in the planners' tests; they
-look at worlds alone, so what only time can show (a drained node empties, updates end) is not here.
+The simulator checks them at every step, as do the planners' tests. They are safety properties only; liveness
+(a drained node empties, an update finishes) is checked elsewhere.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from swarmpy.state.snapshot import ClusterState, build_indexes
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """An invariant that does not hold, and of what."""
+    """A violated invariant and the details of the violation."""
 
     name: str
     reason: str
@@ -37,7 +37,9 @@ TransitionInvariant = Callable[[ClusterState, ClusterState], Iterator[str]]
 
 
 def check(state: ClusterState) -> list[Violation]:
-    """All violations in one world. Where a spec cannot be read, only that: the other rules read them all."""
+    """Return all violations in `state`. Unreadable specs are reported alone, since the other checks read
+    them.
+    """
     if any(_specs_readable(state)):
         return [Violation("specs-readable", detail) for detail in _specs_readable(state)]
     return [
@@ -48,7 +50,7 @@ def check(state: ClusterState) -> list[Violation]:
 
 
 def check_transition(old: ClusterState, new: ClusterState) -> list[Violation]:
-    """All violations in a step from one world to a later one (one batch, or several)."""
+    """Return all violations in the transition from `old` to `new`, which may span several batches."""
     return [
         Violation(name, f"{detail} ({reason})")
         for name, reason, invariant in TRANSITION_INVARIANTS
@@ -56,7 +58,7 @@ def check_transition(old: ClusterState, new: ClusterState) -> list[Violation]:
     ]
 
 
-# ---------------------------------------------------------------- one world
+# ---- state invariants
 
 
 def _indexes_match_tables(state: ClusterState) -> Iterator[str]:
@@ -72,15 +74,15 @@ def _names_unique(state: ClusterState) -> Iterator[str]:
     for service in state.services:
         other = seen.setdefault(service.name.lower(), service.id)
         if other != service.id:
-            yield f"services {other} and {service.id} are both called {service.name}"
+            yield f"services {other} and {service.id} are both named {service.name}"
 
 
 def _versions_bounded(state: ClusterState) -> Iterator[str]:
-    # A draft stamps what it writes as of the next version.
+    # A draft stamps its writes with the next version.
     for kind in REGISTRY.values():
         for item in state.table(kind):
             if item.version > state.version + 1:
-                yield f"{item.id} has version {item.version}, the world is at {state.version}"
+                yield f"{item.id} has version {item.version}, but the cluster state is at {state.version}"
 
 
 def _specs_readable(state: ClusterState) -> Iterator[str]:
@@ -99,7 +101,7 @@ def _assigned_tasks_have_node(state: ClusterState) -> Iterator[str]:
             and not task.node_id
             and task.status.state not in (TaskState.SHUTDOWN, TaskState.ORPHANED)
         ):
-            yield f"task {task.id} is {task.status.state.api_name} on no node"
+            yield f"task {task.id} is {task.status.state.api_name} but has no node"
 
 
 def _slots_valid(state: ClusterState) -> Iterator[str]:
@@ -122,7 +124,10 @@ def _one_running_per_slot(state: ClusterState) -> Iterator[str]:
                 running.setdefault(task.slot_key, []).append(task)
         for slot_key, tasks in running.items():
             if len(tasks) > 1:
-                yield f"{service.name}.{slot_key} runs {len(tasks)} times: {', '.join(t.id for t in tasks)}"
+                yield (
+                    f"{service.name}.{slot_key} has {len(tasks)} running tasks: "
+                    f"{', '.join(t.id for t in tasks)}"
+                )
 
 
 def _may_overlap(service: Service) -> bool:
@@ -138,13 +143,13 @@ def _reservations_fit(state: ClusterState) -> Iterator[str]:
         names: list[tuple[str, str]] = []
         for task in state.tasks_on(node.id):
             if holds_resources(task.status.state):
-                if task.status.message != MESSAGE_ENFORCED:  # it stops because the node shrank
+                if task.status.message != MESSAGE_ENFORCED:  # being evicted because the node shrank
                     reserved = task.view.resources.reservations
                     cpus, memory = cpus + reserved.nano_cpus, memory + reserved.memory_bytes
                 names += [(item.kind, name) for item in task.generic for name in item.names]
         if len(set(names)) < len(names):
             yield f"node {node.hostname}: tasks share generic resources: {sorted(names)}"
-        # What a node shrank by is the enforcer's business; a node that was never that big is a fault.
+        # Tasks that the enforcer is evicting are excluded above; any other overcommit is a violation.
         if (cpus > description.nano_cpus and description.nano_cpus) or (
             memory > description.memory_bytes and description.memory_bytes
         ):
@@ -156,8 +161,8 @@ def _history_bounded(state: ClusterState) -> Iterator[str]:
     if limit < 0:
         return
     for service in state.services:
-        # Restarts are counted from history, so as many tasks as may be counted are kept of each version that
-        # may go on, and one more where it keeps two runs of a version apart.
+        # Restarts are counted from task history, so `max_attempts` tasks are kept per spec version, plus one
+        # that separates two runs of the same version.
         attempts = {
             task.spec_version: task.view.restart_policy.max_attempts for task in state.tasks_of(service.id)
         }
@@ -173,31 +178,34 @@ def _history_bounded(state: ClusterState) -> Iterator[str]:
                 if task.status.state in (TaskState.FAILED, TaskState.REJECTED):
                     failing.setdefault(slot_key, set()).add(task.node_id)
         for slot_key, count in ended.items():
-            # Nodes to avoid are known by their last five failures, which are kept for minutes.
+            # The last five failures on each node are kept for some minutes, so that the scheduler can avoid
+            # it.
             if count > bound + 5 * len(failing.get(slot_key, ())):
-                yield f"{service.name}.{slot_key} keeps {count} ended tasks, at most {bound} are allowed"
+                yield (
+                    f"{service.name}.{slot_key} keeps {count} terminated tasks, at most {bound} are allowed"
+                )
 
 
 INVARIANTS: tuple[tuple[str, str, Invariant], ...] = (
-    ("indexes", "an index that differs from its table makes planners blind", _indexes_match_tables),
-    ("names-unique", "a name must find one service", _names_unique),
-    ("versions-bounded", "an object cannot be newer than the world", _versions_bounded),
+    ("indexes", "planners rely on indexes matching their tables", _indexes_match_tables),
+    ("names-unique", "a name must resolve to one service", _names_unique),
+    ("versions-bounded", "an object cannot be newer than the cluster state", _versions_bounded),
     ("specs-readable", "planners read every spec in every pass", _specs_readable),
-    ("placed-when-told", "only a node can have moved a task beyond PENDING", _assigned_tasks_have_node),
-    ("slots", "a task's place is its slot, or its node for a global service", _slots_valid),
+    ("placed-when-told", "a task beyond PENDING must be assigned to a node", _assigned_tasks_have_node),
+    ("slots", "a task is identified by its slot, or by its node for a global service", _slots_valid),
     ("one-running", "two tasks of one slot would both serve and both write", _one_running_per_slot),
-    ("reservations", "a reservation is a promise of the node's resources", _reservations_fit),
+    ("reservations", "reservations must fit in the node's resources", _reservations_fit),
     ("history-bounded", "a crash loop must not fill the store", _history_bounded),
-    ("addresses-unique", "two tasks with one address steal each other's traffic", net.addresses_unique),
-    ("addresses-inside", "an address outside its subnet is reached by nobody", net.addresses_in_subnet),
-    ("subnets-disjoint", "an address must mean one network", net.subnets_disjoint),
-    ("network-ids-unique", "frames of one network must not end in another", net.ids_unique),
-    ("guests-settled", "a container without its place is reached by nobody", net.standalones_attached),
-    ("ports-unique", "a published port leads to one service", net.ports_unique),
+    ("addresses-unique", "tasks that share an address receive each other's traffic", net.addresses_unique),
+    ("addresses-inside", "an address outside its subnet is unreachable", net.addresses_in_subnet),
+    ("subnets-disjoint", "an address must belong to one network", net.subnets_disjoint),
+    ("network-ids-unique", "frames must not leak between networks", net.ids_unique),
+    ("guests-settled", "a container without a valid attachment is unreachable", net.standalones_attached),
+    ("ports-unique", "a published port must route to one service", net.ports_unique),
 )
 
 
-# ---------------------------------------------------------------- from one world to the next
+# ---- transition invariants
 
 
 def _changed_tasks(old: ClusterState, new: ClusterState) -> Iterator[tuple[Task, Task]]:
@@ -216,7 +224,10 @@ def _state_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
 def _desired_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
     for before, after in _changed_tasks(old, new):
         if after.desired < before.desired:
-            yield f"task {after.id} was wanted {before.desired.api_name}, now {after.desired.api_name}"
+            yield (
+                f"task {after.id} changed desired state from {before.desired.api_name} to "
+                f"{after.desired.api_name}"
+            )
 
 
 def _task_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
@@ -224,7 +235,7 @@ def _task_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
         if (before.service_id, before.slot, before.template, before.spec_version, before.created_at) != (
             after.service_id, after.slot, after.template, after.spec_version, after.created_at,
         ):  # fmt: skip
-            yield f"task {after.id} changed what it is"
+            yield f"task {after.id} changed an immutable field"
         if before.node_id and after.node_id != before.node_id:
             yield f"task {after.id} moved from node {before.node_id} to {after.node_id or 'none'}"
 
@@ -235,7 +246,7 @@ def _time_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
 
 
 def _newly_assigned(old: ClusterState, new: ClusterState) -> Iterator[tuple[Task, Node]]:
-    """Tasks that were given to a node in this step."""
+    """Yield the tasks that were assigned in this transition, with their nodes."""
     for key, after in new.tasks.rows.items():
         before = old.tasks.get(key)
         if after is before or after.status.state != TaskState.ASSIGNED:
@@ -264,19 +275,23 @@ def _restart_delay_respected(old: ClusterState, new: ClusterState) -> Iterator[s
 
 
 TRANSITION_INVARIANTS: tuple[tuple[str, str, TransitionInvariant], ...] = (
-    ("time-forward", "cluster time and versions never go back", _time_monotonic),
+    ("time-forward", "cluster time and versions never decrease", _time_monotonic),
     (
         "state-monotone",
-        "an ended task must not come back; only the table's transitions exist",
+        "only the listed transitions are valid, and terminal states are final",
         _state_monotonic,
     ),
-    ("desired-monotone", "an agent may act on a wish at once, so none may be taken back", _desired_monotonic),
+    (
+        "desired-monotone",
+        "an agent may act on a desired state immediately, so it cannot be reverted",
+        _desired_monotonic,
+    ),
     (
         "task-fixed",
-        "a task is one run of one slot on one node; anything else is another task",
+        "a task is one run of one slot on one node",
         _task_immutable,
     ),
-    ("placed-on-ready", "a node that is lost, paused or drained takes nothing new", _assigned_to_ready_node),
-    ("delay-obeyed", "the delay is what slows a crash loop", _restart_delay_respected),
-    ("places-fixed", "connections of a task would break under it", net.attachments_immutable),
+    ("placed-on-ready", "only a ready, active node accepts new tasks", _assigned_to_ready_node),
+    ("delay-obeyed", "the restart delay throttles crash loops", _restart_delay_respected),
+    ("places-fixed", "changing a task's attachments would break its connections", net.attachments_immutable),
 )

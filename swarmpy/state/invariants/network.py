@@ -1,6 +1,6 @@
-"""Named invariants of networks: addresses, subnets, ids and ports. See __init__.py, which checks them.
+"""Network invariants of the cluster state: addresses, subnets, VXLAN IDs and ports.
 
-What belongs here: what the world alone can show. What the nodes' kernels hold is checked by the simulator.
+The simulator checks the nodes' kernel state separately.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from swarmpy.state.snapshot import ClusterState
 
 
 def _address_owners(state: ClusterState, network: Network) -> Iterator[tuple[str, str]]:
-    """(address without prefix length, who holds it) of a network."""
+    """Yield (address, owner) for every address allocated in `network`."""
     for service in state.services:
         vips = (vip.address for vip in service.vips if vip.network_id == network.id)
         yield from ((address, f"service {service.name}") for address in vips)
@@ -23,7 +23,9 @@ def _address_owners(state: ClusterState, network: Network) -> Iterator[tuple[str
         if task.status.state not in TERMINAL:
             yield from ((address, f"task {task_id}") for address in _addresses(task, network))
     for standalone_id, standalone in sorted((state.standalones_in(network.id) or {}).items()):
-        yield from ((address, f"guest {standalone_id}") for address in _addresses(standalone, network))
+        yield from (
+            (address, f"standalone container {standalone_id}") for address in _addresses(standalone, network)
+        )
     if network.view.ingress:
         yield from ((address, f"node {node.id}") for node in state.nodes for address in node.ingress)
     for subnet in network.subnets:
@@ -37,7 +39,7 @@ def _addresses(task: Task | StandaloneContainer, network: Network) -> Iterator[s
 
 
 def addresses_unique(state: ClusterState) -> Iterator[str]:
-    """No two holders of one address."""
+    """Check that no address has two owners."""
     for network in state.networks:
         seen: dict[str, str] = {}
         for cidr, owner in _address_owners(state, network):
@@ -48,7 +50,7 @@ def addresses_unique(state: ClusterState) -> Iterator[str]:
 
 
 def addresses_in_subnet(state: ClusterState) -> Iterator[str]:
-    """Every address lies in a subnet of its network."""
+    """Check that every address is in a subnet of its network."""
     for network in state.networks:
         for address, owner in _address_owners(state, network):
             if not any(addressing.in_subnet(address, subnet.subnet) for subnet in network.subnets):
@@ -56,10 +58,11 @@ def addresses_in_subnet(state: ClusterState) -> Iterator[str]:
 
 
 def subnets_disjoint(state: ClusterState) -> Iterator[str]:
-    """No two subnets share an address."""
+    """Check that no two subnets overlap."""
     ranges = sorted(
         (net.version, int(net.network_address), int(net.broadcast_address), subnet.subnet)
-        for network in state.networks for subnet in network.subnets for net in [addressing.parse(subnet.subnet)]
+        for network in state.networks for subnet in network.subnets
+        for net in [addressing.parse(subnet.subnet)]
     )  # fmt: skip
     for before, after in pairwise(ranges):
         if before[0] == after[0] and after[1] <= before[2]:
@@ -67,45 +70,53 @@ def subnets_disjoint(state: ClusterState) -> Iterator[str]:
 
 
 def ids_unique(state: ClusterState) -> Iterator[str]:
-    """No two networks with one VXLAN id or one name, and at most one carries the routing mesh."""
+    """Check that VXLAN IDs, network names and the ingress network are unique."""
     vnis: dict[int, str] = {}
     names: dict[str, str] = {}
     for network in state.networks:
         if network.vni and vnis.setdefault(network.vni, network.id) != network.id:
             yield f"VXLAN id {network.vni} is used twice"
         if not network.view.removed and names.setdefault(network.name.lower(), network.id) != network.id:
-            yield f"two networks are called {network.name}"
+            yield f"two networks are named {network.name}"
     if sum(network.view.ingress for network in state.networks) > 1:
         yield "there are two ingress networks"
 
 
 def standalones_attached(state: ClusterState) -> Iterator[str]:
-    """Every guest is in networks that exist and take guests, with an address, and is no task too."""
+    """Check that each standalone container has addresses on attachable networks and is not also a task."""
     for standalone in state.standalone_containers:
         if standalone.id in state.tasks:
-            yield f"{standalone.id} is a guest and a task"
+            yield f"{standalone.id} is both a standalone container and a task"
         if not standalone.networks:
-            yield f"guest {standalone.id} is on no network"
+            yield f"standalone container {standalone.id} has no network"
         for attachment in standalone.networks:
             network = state.networks.get(attachment.network_id)
             if network is None or not network.view.attachable or not attachment.addresses:
-                yield f"guest {standalone.id} has no place in network {attachment.network_id}"
+                yield (
+                    f"standalone container {standalone.id} has an invalid attachment to network "
+                    f"{attachment.network_id}"
+                )
 
 
 def ports_unique(state: ClusterState) -> Iterator[str]:
-    """No port is published twice through the routing mesh."""
+    """Check that no routing mesh port is published twice."""
     seen: dict[tuple[str, int], str] = {}
     for service in state.services:
         for port in service.ports:
             if port.publish_mode != "host":
                 other = seen.setdefault((port.protocol, port.published_port), service.name)
                 if other != service.name:
-                    yield f"port {port.published_port}/{port.protocol} of {other} and of {service.name}"
+                    yield (
+                        f"port {port.published_port}/{port.protocol} is published by {other} and by "
+                        f"{service.name}"
+                    )
 
 
 def attachments_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
-    """An assigned task keeps its places in networks for its life. One that waits for a node may get a further
-    one: where the ingress network comes back, for instance."""
+    """Check that an assigned task's attachments never change.
+
+    An unassigned task may gain one, for example when the ingress network is recreated.
+    """
     for key, before in old.tasks.rows.items():
         after = new.tasks.get(key)
         if (
@@ -113,4 +124,4 @@ def attachments_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]
             and before.status.state >= TaskState.ASSIGNED
             and after.networks != before.networks
         ):
-            yield f"task {key} had {before.networks} and has {after.networks}"
+            yield f"task {key} changed attachments from {before.networks} to {after.networks}"
