@@ -25,14 +25,12 @@ from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
 from swarmpy.plan.admission import validate
+from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
-from swarmpy.plan.scheduler import constraints
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
-SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
-"""Label prefixes that a spread preference can use."""
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 
@@ -55,7 +53,9 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
     )
-    return [Put(service, "service create")], Result(id=service.id, warnings=_collect_warnings(spec))
+    return [Put(service, "service create")], Result(
+        id=service.id, warnings=service_warnings(state, None, service)
+    )
 
 
 def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionResult:
@@ -104,7 +104,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
     return [Put(_start_job_iteration(now, state, updated), "service update")], Result(
-        id=service.id, warnings=_collect_warnings(spec)
+        id=service.id, warnings=service_warnings(state, service, updated)
     )
 
 
@@ -175,24 +175,6 @@ def _start_job_iteration(now: int, state: ClusterState, service: Service) -> Ser
     if mode_of(service).rolling:
         return service
     return replace(service, spec_version=_next_spec_version(state, service), last_execution=now, update=None)
-
-
-def _collect_warnings(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return warnings for settings that Swarm accepts but that are almost certainly mistakes."""
-    placement = spec.task_template.placement
-    warnings = [
-        f"no node will ever satisfy the constraint {text}: {correction}"
-        for text in placement.constraints
-        if (correction := constraints.suggest_correction(constraints.parse(text)))
-    ]
-    for preference in placement.preferences:
-        descriptor = preference.spread.spread_descriptor if preference.spread is not None else ""
-        if not descriptor.lower().startswith(SPREAD_LABEL_PREFIXES):
-            warnings.append(
-                f"the placement preference spread={descriptor} has no effect: tasks are spread over "
-                f"{' or '.join(f'{prefix}NAME' for prefix in SPREAD_LABEL_PREFIXES)} only"
-            )
-    return tuple(warnings)
 
 
 def preserve_port_extensions(raw: dict[str, Any], service: Service) -> None:

@@ -1,0 +1,41 @@
+"""Warnings for service specs that are admitted, but probably do not do what the user wants."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from swarmpy.model.objects import Service
+from swarmpy.plan.scheduler import constraints
+from swarmpy.state.snapshot import ClusterState
+
+SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
+"""Label prefixes that a spread preference can use."""
+
+Check = Callable[[ClusterState, Service | None, Service], Iterable[str]]
+"""Takes the state before the change, the stored service (None on create) and the new one."""
+
+
+def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Service) -> list[str]:
+    """Return warnings for settings that Swarm accepts but that are almost certainly mistakes."""
+    placement = new.view.task_template.placement
+    warnings = [
+        f"no node will ever satisfy the constraint {text}: {correction}"
+        for text in placement.constraints
+        if (correction := constraints.suggest_correction(constraints.parse(text)))
+    ]
+    for preference in placement.preferences:
+        descriptor = preference.spread.spread_descriptor if preference.spread is not None else ""
+        if not descriptor.lower().startswith(SPREAD_LABEL_PREFIXES):
+            warnings.append(
+                f"the placement preference spread={descriptor} has no effect: tasks are spread over "
+                f"{' or '.join(f'{prefix}NAME' for prefix in SPREAD_LABEL_PREFIXES)} only"
+            )
+    return warnings
+
+
+CHECKS: tuple[Check, ...] = (_ineffective_placement,)
+
+
+def service_warnings(state: ClusterState, old: Service | None, new: Service) -> tuple[str, ...]:
+    """Return the warnings of all checks for a service that is created or updated."""
+    return tuple(warning for check in CHECKS for warning in check(state, old, new))
