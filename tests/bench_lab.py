@@ -11,7 +11,7 @@ from swarmpy.lab.layout import Lab
 
 
 @contextmanager
-def own_lab(
+def temporary_lab(
     name: str, *, managers: int = 3, workers: int = 2, with_cluster: bool = True, balancer: str = "auto"
 ) -> Iterator[Lab]:
     """Create a lab and remove it after the block, even if either step is interrupted."""

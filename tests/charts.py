@@ -19,13 +19,13 @@ INK, PAPER, FAINT = "#1f2328", "#ffffff", "#d0d7de"
 DARK = {INK: "#e6edf3", PAPER: "#0d1117", FAINT: "#3d444d"}
 """The dark mode replacement of each color. The series colors work on both backgrounds."""
 COLOURS = {OURS: "#3b82d6", "Engines alone": "#8b949e"}
-OTHERS = ("#e08a2c", "#3fa37c", "#b06fc9", "#c9a227", "#d1605e")
+EXTRA_COLOURS = ("#e08a2c", "#3fa37c", "#b06fc9", "#c9a227", "#d1605e")
 STYLE = {
     "svg.fonttype": "none", "svg.hashsalt": "swarmpy", "font.size": 9, "axes.edgecolor": FAINT, "text.color": INK,
     "axes.labelcolor": INK, "xtick.color": INK, "ytick.color": INK, "figure.facecolor": PAPER, "axes.facecolor": PAPER,
     "axes.spines.top": False, "axes.spines.right": False, "xtick.major.size": 0, "ytick.major.size": 0,
 }  # fmt: skip
-NOTE: dict[str, Any] = {"textcoords": "offset points", "fontsize": 8}
+LABEL_STYLE: dict[str, Any] = {"textcoords": "offset points", "fontsize": 8}
 """Style of the value label next to a point."""
 
 
@@ -48,7 +48,7 @@ def draw(title: str, figures: Figures, panels: Sequence[str], *, lines: bool = F
     rows = list(dict.fromkeys(row for panel in chosen for row in panel))
     everyone = dict.fromkeys(who for panel in chosen for by in panel.values() for who in by)
     others = [who for who in everyone if who not in COLOURS]
-    colours = dict(zip(others, itertools.cycle(OTHERS), strict=False)) | {
+    colours = dict(zip(others, itertools.cycle(EXTRA_COLOURS), strict=False)) | {
         who: one for who, one in COLOURS.items() if who in everyone
     }
     height = 3.0 if lines else 0.9 + len(rows) * (0.12 + 0.17 * len(colours))
@@ -64,7 +64,7 @@ def draw(title: str, figures: Figures, panels: Sequence[str], *, lines: bool = F
             figure.legend(handles, labels, loc="outside lower left", ncols=len(colours), frameon=False)
         drawn = io.StringIO()
         figure.savefig(drawn, format="svg", metadata={"Date": None, "Creator": None})
-    return _both_modes(drawn.getvalue())
+    return _add_dark_mode(drawn.getvalue())
 
 
 def _bars(
@@ -79,7 +79,7 @@ def _bars(
         for y, some, middle in zip(at, samples, middles, strict=True):
             if some:
                 ax.plot([min(some), max(some)], [y, y], color=INK, linewidth=0.8)
-                ax.annotate(number(middle), (max(some), y), (3, 0), va="center", **NOTE)
+                ax.annotate(number(middle), (max(some), y), (3, 0), va="center", **LABEL_STYLE)
     ax.set_yticks(range(len(rows)), rows)
     ax.set_ylim(len(rows) - 0.5, -0.5)
     ax.set_xlim(0, 1.18 * ax.get_xlim()[1])
@@ -95,7 +95,7 @@ def _lines(
                   for row in rows if who in found.get(row, {})]  # fmt: skip
         ax.plot(*zip(*points, strict=True), color=colour, label=who, marker="o", markersize=4)
         for point in points:
-            ax.annotate(number(point[1]), point, (0, 6), ha="center", **NOTE)
+            ax.annotate(number(point[1]), point, (0, 6), ha="center", **LABEL_STYLE)
     ax.set_xscale("log")
     ax.set_xticks([float(row.split()[0].replace(",", "")) for row in rows], [row.split()[0] for row in rows])
     ax.minorticks_off()
@@ -106,7 +106,7 @@ def _lines(
     ax.grid(axis="y", color=FAINT, linewidth=0.6)
 
 
-def _both_modes(svg: str) -> str:
+def _add_dark_mode(svg: str) -> str:
     """Add the dark mode styles to `svg`."""
     rules = "".join(f'[style*="{part}: {light}"]{{{part}:{dark}!important}}'
                     for light, dark in DARK.items() for part in ("fill", "stroke"))  # fmt: skip

@@ -15,13 +15,13 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
-OUTSIDE = ("adapters", "lab", "cli", "api", "sim")
+REAL_CLOCK_PACKAGES = ("adapters", "lab", "cli", "api", "sim")
 """Packages that may use the real clock and randomness, and the simulator, which provides its own."""
 BANNED_CALLS = re.compile(
     r"\b(time\.time|time\.time_ns|time\.monotonic|random\.(?!Random\b)\w+|uuid\.uuid4|datetime\.now|datetime\.utcnow)\("
 )
 SUPPRESSION = re.compile(r"#\s*(?:noqa|type:\s*ignore|nosec|pragma)[^#]*")
-REASONED = re.compile(
+SUPPRESSION_WITH_REASON = re.compile(
     r"#\s*(?:noqa(?::\s*[A-Z]+[0-9]+(?:,\s*[A-Z]+[0-9]+)*)?|type:\s*ignore(?:\[[\w,\s-]+\])?)\s+\S"
 )
 
@@ -62,7 +62,7 @@ def comments() -> Iterator[str]:
                 continue
             if re.search(r"\b(TODO|FIXME|XXX)\b", token.string):
                 yield f"{_where(path, token.start[0])} has a TODO comment: {token.string}"
-            if SUPPRESSION.search(token.string) and not REASONED.search(token.string):
+            if SUPPRESSION.search(token.string) and not SUPPRESSION_WITH_REASON.search(token.string):
                 yield f"{_where(path, token.start[0])} suppresses a check without a reason"
 
 
@@ -74,7 +74,7 @@ def banned_calls() -> Iterator[str]:
         for number, line in enumerate(text.splitlines(), 1):
             if re.match(r"\s*(import|from) (pickle|marshal|shelve)\b", line):
                 yield f"{_where(path, number)} imports {line.split()[1]}: unsafe on untrusted input"
-            if package not in OUTSIDE and BANNED_CALLS.search(line):
+            if package not in REAL_CLOCK_PACKAGES and BANNED_CALLS.search(line):
                 yield f"{_where(path, number)} uses the real clock or randomness: use a port"
 
 

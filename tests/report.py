@@ -26,11 +26,11 @@ REFERENCE = Path(__file__).resolve().parents[1] / "docs/reference"
 PERFORMANCE, RELIABILITY = REFERENCE / "performance.md", REFERENCE / "reliability.md"
 BEGIN, END = "<!-- written by `python -m {} --write`: begin -->", "<!-- end -->"
 CHART = re.compile(r"\]\((charts/.*?)\)")
-PERIOD = 5.0
+LOAD_SAMPLE_INTERVAL = 5.0
 """Seconds between samples of the load average."""
 
 
-def flag(parser: argparse.ArgumentParser) -> None:
+def add_write_option(parser: argparse.ArgumentParser) -> None:
     """Add the `--write` option to `parser`."""
     parser.add_argument("--write", action="store_true", help="put tables and charts into docs/reference")
 
@@ -39,13 +39,13 @@ def write(page: Path, command: str, text: str) -> None:
     """Replace the command's section of `page` and delete unused charts. Raises ValueError if a marker is
     missing.
     """
-    before, old, after = _parts(page, command)
+    before, old, after = _split_page(page, command)
     page.write_text(f"{before}\n{text.strip()}\n{after}")
     for gone in set(CHART.findall(old)) - set(CHART.findall(text)):
         (page.parent / gone).unlink(missing_ok=True)
 
 
-def _parts(page: Path, command: str) -> tuple[str, str, str]:
+def _split_page(page: Path, command: str) -> tuple[str, str, str]:
     """Split `page` into the text before, inside and after the section. The markers belong to the outer
     parts.
     """
@@ -66,7 +66,7 @@ class Report:
 
     def __init__(self, command: str, *, write: bool, page: Path = PERFORMANCE) -> None:
         self._command, self._write, self._page = command, write, page
-        self._parts: list[str] = []
+        self._split_page: list[str] = []
         self._charts: dict[Path, str] = {}
         self._loads = [os.getloadavg()[0]]
         self._over = threading.Event()
@@ -74,7 +74,7 @@ class Report:
     def __enter__(self) -> Self:
         if self._write:  # fail now rather than after an hour-long run
             charts.require()
-            _parts(self._page, self._command)
+            _split_page(self._page, self._command)
         interrupts.install_handlers()
         if isinstance(sys.stdout, io.TextIOWrapper):
             sys.stdout.reconfigure(line_buffering=True)  # show progress when redirected to a file
@@ -87,7 +87,7 @@ class Report:
             raise SystemExit(130)  # the conventional exit status for SIGINT
         if kind is not None:
             return
-        text = "\n\n".join([self._machine(), *self._parts])
+        text = "\n\n".join([self._machine(), *self._split_page])
         print(f"\n{text}", flush=True)
         if self._write:
             for path, drawn in self._charts.items():
@@ -98,17 +98,17 @@ class Report:
     def add(self, *lines: str) -> None:
         """Add a paragraph or table, unless `lines` is empty."""
         if lines:
-            self._parts.append("\n".join(lines))
+            self._split_page.append("\n".join(lines))
 
     def chart(self, name: str, title: str, figures: Figures, *panels: str, lines: bool = False) -> None:
         """Add a chart of the figures named "ROW: PANEL", if there are any; see `charts.draw`."""
         if self._write and any(what.endswith(f": {panel}") for what in figures for panel in panels):
             drawn = charts.draw(title, figures, panels, lines=lines)
             self._charts[self._page.parent / "charts" / f"{name}.svg"] = drawn
-            self._parts.append(f"![{title}](charts/{name}.svg)")
+            self._split_page.append(f"![{title}](charts/{name}.svg)")
 
     def _watch(self) -> None:
-        while not self._over.wait(PERIOD):
+        while not self._over.wait(LOAD_SAMPLE_INTERVAL):
             self._loads.append(os.getloadavg()[0])
 
     def _machine(self) -> str:

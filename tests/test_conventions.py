@@ -10,7 +10,16 @@ import pytest
 
 from tests import conventions
 
-HEAVY = ("asyncio", "aiohttp", "docker", "pyroute2", "pysyncobj", "msgspec", "msgpack", "cryptography")
+HEAVY_MODULES = (
+    "asyncio",
+    "aiohttp",
+    "docker",
+    "pyroute2",
+    "pysyncobj",
+    "msgspec",
+    "msgpack",
+    "cryptography",
+)
 
 
 @pytest.mark.parametrize("rule", conventions.RULES, ids=lambda rule: rule.__name__)
@@ -22,7 +31,7 @@ def test_cli_imports_nothing_heavy() -> None:
     program = (
         "import sys\nfrom swarmpy.cli.main import main\n"
         "main(['service', 'ls', '--help'])\n"
-        f"print([name for name in {HEAVY!r} if name in sys.modules], file=sys.stderr)"
+        f"print([name for name in {HEAVY_MODULES!r} if name in sys.modules], file=sys.stderr)"
     )
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=conventions.ROOT

@@ -15,7 +15,7 @@ import pytest
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 
 ROOT = Path(__file__).resolve().parent.parent
-OWN_MOUNTS = {
+PRIVATE_MOUNT_OPTIONS = {
     "BindPaths", "BindReadOnlyPaths", "DynamicUser", "ExecPaths", "ExtensionDirectories", "ExtensionImages",
     "InaccessiblePaths", "LogNamespace", "MountAPIVFS", "MountFlags", "MountImages", "NoExecPaths", "PrivateDevices",
     "PrivateIPC", "PrivateMounts", "PrivateNetwork", "PrivateTmp", "ProcSubset", "ProtectControlGroups", "ProtectHome",
@@ -23,14 +23,14 @@ OWN_MOUNTS = {
     "ProtectSystem", "ReadOnlyPaths", "ReadWritePaths", "RootDirectory", "RootImage", "TemporaryFileSystem",
 }  # fmt: skip
 """Options that give a unit a private mount namespace or other namespaces (systemd.exec)."""
-ASK = "from swarmpy.adapters.linux.netns import mounts_are_slave; print(mounts_are_slave())"
+MOUNT_CHECK_SCRIPT = "from swarmpy.adapters.linux.netns import mounts_are_slave; print(mounts_are_slave())"
 
 
 def test_unit_has_no_private_mounts() -> None:
     lines = (ROOT / "deploy" / "swarmpy.service").read_text().splitlines()
     names = {line.partition("=")[0] for line in lines if "=" in line and not line.startswith("#")}
     assert "ExecStart" in names
-    assert not names & OWN_MOUNTS
+    assert not names & PRIVATE_MOUNT_OPTIONS
 
 
 def test_unit_has_no_start_limit() -> None:
@@ -101,7 +101,7 @@ def test_readiness_is_announced_once_and_not_by_children(
             systemd.recv(100)
 
 
-ALIKE = ("unshare", "--fork", "-m", "--propagation", "shared")
+SHARED_MOUNT_NS = ("unshare", "--fork", "-m", "--propagation", "shared")
 """The parent stays alive during the command, because a slave mount loses that status when its master is
 gone.
 """
@@ -110,14 +110,18 @@ gone.
 @pytest.mark.parametrize(
     ("before", "said"),
     [
-        (ALIKE, "False"),
+        (SHARED_MOUNT_NS, "False"),
         (("unshare", "-m", "--propagation", "private"), "False"),
-        ((*ALIKE, "unshare", "-m", "--propagation", "slave"), "True"),
+        ((*SHARED_MOUNT_NS, "unshare", "-m", "--propagation", "slave"), "True"),
     ],
 )
 @pytest.mark.root
 def test_daemon_detects_slave_mount_namespace(before: tuple[str, ...], said: str) -> None:
     done = subprocess.run(
-        [*before, sys.executable, "-c", ASK], capture_output=True, text=True, check=True, cwd=ROOT
+        [*before, sys.executable, "-c", MOUNT_CHECK_SCRIPT],
+        capture_output=True,
+        text=True,
+        check=True,
+        cwd=ROOT,
     )
     assert done.stdout.strip() == said

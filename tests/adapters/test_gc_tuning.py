@@ -15,7 +15,7 @@ from swarmpy.adapters.gc_tuning import GcTuner, rss_bytes
 pytestmark = pytest.mark.slow
 
 
-class Thing:
+class Cycle:
     """An object in a reference cycle, which only the collector frees."""
 
     def __init__(self, size: int = 0) -> None:
@@ -38,7 +38,7 @@ def heap() -> Iterator[GcTuner]:
 
 def test_collection_examines_only_new_objects() -> None:
     before = gc.get_freeze_count()
-    stay = [Thing() for _ in range(1000)]
+    stay = [Cycle() for _ in range(1000)]
     gc.collect()
     assert gc.get_freeze_count() >= before + 1000
     assert len(gc.get_objects()) < 1000
@@ -47,7 +47,7 @@ def test_collection_examines_only_new_objects() -> None:
 
 def test_new_garbage_is_collected_immediately() -> None:
     gone: list[int] = []
-    weakref.finalize(Thing(), gone.append, 1)
+    weakref.finalize(Cycle(), gone.append, 1)
     gc.collect()
     assert gone == [1]
 
@@ -60,7 +60,7 @@ async def test_frozen_garbage_is_collected_on_growth_or_interval(
     watching = asyncio.create_task(heap.run())
     for large in (True, False):
         gone: list[int] = []
-        thing = Thing(rss_bytes() if large else 0)
+        thing = Cycle(rss_bytes() if large else 0)
         weakref.finalize(thing, gone.append, 1)
         gc.collect()
         del thing

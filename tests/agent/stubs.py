@@ -48,7 +48,7 @@ class NullTaskNetwork:
         pass
 
 
-def fabric_worker(
+def make_reconciler(
     node_id: str,
     address: str,
     ports: NetworkPorts,

@@ -15,7 +15,9 @@ from swarmpy.plan.agent.tasks.model import Create, Pull, Start
 from swarmpy.sim.runtime.loop import SimLoop
 
 
-async def take(turns: ConcurrencyLimiter, started: dict[int, float], number: int, seconds: float) -> None:
+async def hold_permit(
+    turns: ConcurrencyLimiter, started: dict[int, float], number: int, seconds: float
+) -> None:
     async with turns.acquire():
         started[number] = asyncio.get_running_loop().time()
         await asyncio.sleep(seconds)
@@ -34,8 +36,8 @@ def test_hung_permits_stop_counting() -> None:
 
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(2), dict[int, float]()
-        hanging = [asyncio.create_task(take(turns, started, number, 1e9)) for number in range(2)]
-        await asyncio.gather(*(take(turns, started, number, 1) for number in range(2, 8)))
+        hanging = [asyncio.create_task(hold_permit(turns, started, number, 1e9)) for number in range(2)]
+        await asyncio.gather(*(hold_permit(turns, started, number, 1) for number in range(2, 8)))
         # One extra is admitted. Its completion shows that the host is not just slow.
         expected = [0, 0, MAX_HOLD_TIME, *(MAX_HOLD_TIME + 1 + number // 2 for number in range(5))]
         assert [started[number] for number in range(8)] == pytest.approx(expected)
@@ -43,7 +45,7 @@ def test_hung_permits_stop_counting() -> None:
             task.cancel()
         await asyncio.gather(*hanging, return_exceptions=True)
         freed = asyncio.get_running_loop().time()
-        await asyncio.gather(*(take(turns, started, number, 1) for number in range(10, 14)))
+        await asyncio.gather(*(hold_permit(turns, started, number, 1) for number in range(10, 14)))
         since = [started[number] - freed for number in range(10, 14)]
         assert since == pytest.approx([0, 0, 1, 1]), "turns were lost or made"
 
@@ -58,9 +60,9 @@ def test_stall_check_does_not_spin() -> None:
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(1), dict[int, float]()
         await asyncio.sleep(2.3)  # (2.3 + 30) - 2.3 < 30
-        hanging = asyncio.create_task(take(turns, started, 0, 1e9))
+        hanging = asyncio.create_task(hold_permit(turns, started, 0, 1e9))
         await asyncio.sleep(0)
-        await take(turns, started, 1, 1)
+        await hold_permit(turns, started, 1, 1)
         assert started == pytest.approx({0: 2.3, 1: 2.3 + MAX_HOLD_TIME})
         hanging.cancel()
         await asyncio.gather(hanging, return_exceptions=True)
@@ -74,7 +76,7 @@ def test_slow_host_gets_no_extra_concurrency() -> None:
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(2), dict[int, float]()
         slow = 2 * MAX_HOLD_TIME + 1
-        await asyncio.gather(*(take(turns, started, number, slow) for number in range(20)))
+        await asyncio.gather(*(hold_permit(turns, started, number, slow) for number in range(20)))
         most = max(sum(at <= now < at + slow for at in started.values()) for now in started.values())
         assert most <= 4
 
@@ -167,12 +169,12 @@ def test_hung_starts_do_not_block_creates() -> None:
 def test_cancelled_waiter_leaks_no_permit() -> None:
     async def scene() -> None:
         turns, started = ConcurrencyLimiter(1), dict[int, float]()
-        first = asyncio.create_task(take(turns, started, 0, 2))
+        first = asyncio.create_task(hold_permit(turns, started, 0, 2))
         await asyncio.sleep(1)
-        second = asyncio.create_task(take(turns, started, 1, 2))
+        second = asyncio.create_task(hold_permit(turns, started, 1, 2))
         await asyncio.sleep(0.5)
         second.cancel()
-        await asyncio.gather(first, take(turns, started, 2, 2))
+        await asyncio.gather(first, hold_permit(turns, started, 2, 2))
         assert started == pytest.approx({0: 0, 2: 2})
 
     in_virtual_time(scene())

@@ -343,7 +343,7 @@ def test_slow_network_preserves_order_and_loses_nothing() -> None:
     rig.run(scenario)
 
 
-class Picky:
+class RejectingChannel:
     """A channel that rejects status batches, as a real one does when a message is too large."""
 
     peer = Peer("m1", "manager", "c", "1")
@@ -373,11 +373,11 @@ def test_heartbeats_stop_when_reporting_fails() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        opened: list[Picky] = []
+        opened: list[RejectingChannel] = []
 
         class OneWire:
-            async def open(self, *args: object, **more: object) -> Picky:
-                opened.append(Picky())
+            async def open(self, *args: object, **more: object) -> RejectingChannel:
+                opened.append(RejectingChannel())
                 return opened[-1]
 
         session = Session(
@@ -492,7 +492,7 @@ def test_prefetched_engine_info_skips_request() -> None:
     rig.run(scenario)
 
 
-def troubles(rig: AgentRig) -> list[str]:
+def record_problems(rig: AgentRig) -> list[str]:
     """Return a list that records the Engine problem of each later description."""
     heard: list[str] = []
     rig.net.on_message = lambda source, target, body: (
@@ -507,7 +507,7 @@ def test_engine_outage_is_reported_until_recovery(trouble: str) -> None:
 
     async def scenario() -> None:
         await settled(rig)
-        heard = troubles(rig)
+        heard = record_problems(rig)
         rig.dockerd.crash() if trouble == "dies" else rig.dockerd.hang()
         await rig.wait_until(lambda: len(heard) == 1, 30)
         assert ("is not responding" if trouble == "dies" else "has not responded for 15 seconds") in heard[0]
@@ -524,7 +524,7 @@ def test_hung_listing_is_reported_as_engine_problem() -> None:
 
     async def scenario() -> None:
         await settled(rig)
-        heard = troubles(rig)
+        heard = record_problems(rig)
         rig.list_gate = asyncio.Event()
         await rig.wait_until(lambda: len(heard) == 1, 30)
         rig.dockerd.memory += 1 << 20  # an unrelated description change
@@ -539,7 +539,7 @@ def test_hung_listing_is_reported_as_engine_problem() -> None:
 # ------------------------------------------------------------ logs
 
 
-def wanted(rig: AgentRig, number: str, *tasks: str, **more: bool) -> m.LogsSubscribe:
+def logs_subscription(rig: AgentRig, number: str, *tasks: str, **more: bool) -> m.LogsSubscribe:
     return m.LogsSubscribe(subscription=number, address=rig.leader.address, tasks=tasks, **more)  # type: ignore[arg-type]  # flags
 
 
@@ -548,7 +548,7 @@ def test_logs_are_sent_and_ended() -> None:
 
     async def scenario() -> None:
         await settled(rig)
-        await rig.leader.send(wanted(rig, "s1", "t1", "unknown"))
+        await rig.leader.send(logs_subscription(rig, "s1", "t1", "unknown"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs, 5)
         assert rig.leader.logs[0] == {"subscription": "s1"}
         lines = [body["data"] for body in rig.leader.logs if "data" in body]
@@ -565,7 +565,7 @@ def test_logs_report_engine_outage() -> None:
         await settled(rig)
         rig.dockerd.crash()
         await asyncio.sleep(1)
-        await rig.leader.send(wanted(rig, "s1", "t1"))
+        await rig.leader.send(logs_subscription(rig, "s1", "t1"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs)
         assert [str(log["problem"]) for log in rig.leader.logs if "problem" in log] == [
             "cannot read the logs of task t1: the container engine on w1 is not responding"
@@ -579,9 +579,9 @@ def test_followed_logs_end_on_exit_or_disconnect() -> None:
 
     async def scenario() -> None:
         await settled(rig)
-        await rig.leader.send(wanted(rig, "s1", "t1", follow=True))
-        await rig.leader.send(wanted(rig, "s1", "t1", follow=True))
-        await rig.leader.send(wanted(rig, "s2", "t1", follow=True))
+        await rig.leader.send(logs_subscription(rig, "s1", "t1", follow=True))
+        await rig.leader.send(logs_subscription(rig, "s1", "t1", follow=True))
+        await rig.leader.send(logs_subscription(rig, "s2", "t1", follow=True))
         await rig.wait_until(lambda: len([body for body in rig.leader.logs if "data" in body]) == 2, 5)
         assert {"end": True} not in rig.leader.logs
         await rig.leader.send(m.LogsUnsubscribe(subscription="s1"))
@@ -609,7 +609,7 @@ def test_frame_without_timestamp_does_not_restart_log(monkeypatch: pytest.Monkey
 
     async def scenario() -> None:
         await settled(rig)
-        await rig.leader.send(wanted(rig, "s1", "t1", follow=True))
+        await rig.leader.send(logs_subscription(rig, "s1", "t1", follow=True))
         await rig.wait_until(lambda: len(asked) == 3, 10)
         assert asked == [0, *[parse_timestamp("2026-01-01T00:00:00Z") + 1] * 2]
 
@@ -628,7 +628,7 @@ def test_broken_log_stream_leaks_nothing(trouble: str) -> None:
             )
             await asyncio.sleep(0.1)
         else:
-            await rig.leader.send(wanted(rig, "s1", "t1", follow=True))
+            await rig.leader.send(logs_subscription(rig, "s1", "t1", follow=True))
             await rig.wait_until(lambda: len(rig.leader.logs) == 2, 5)
         if trouble == "engine":  # nothing is sent twice after recovery
             rig.dockerd.crash()

@@ -89,27 +89,29 @@ class FakeEngine:
         }  # fmt: skip
         if path == "/containers/create":
             await asyncio.sleep(self.slow)
-            answer(
+            respond(
                 writer, *((404, {"message": "No such image"}) if self.refusing else (201, {"Id": "c" * 64}))
             )
         elif path == "/containers/c1/json":
-            answer(writer, 200, {"Id": "c" * 64, "Name": "/one", "Config": {"Labels": self.labels, "Hostname": "h"},
+            respond(writer, 200, {"Id": "c" * 64, "Name": "/one", "Config": {"Labels": self.labels, "Hostname": "h"},
                                  "NetworkSettings": {"Networks": self.connected}})  # fmt: skip
         elif path.startswith("/networks") and path not in answers:
-            answer(writer, *self._network(method, path.strip("/").split("/")[1:]))
+            respond(writer, *self._network(method, path.strip("/").split("/")[1:]))
         elif path in answers:
-            answer(
+            respond(
                 writer,
                 201 if method == "POST" else 200,
                 answers[path],
                 close="connection: close" in head.lower(),
             )
         elif path.startswith("/distribution/"):
-            answer(writer, 404, {"message": "manifest unknown"})
+            respond(writer, 404, {"message": "manifest unknown"})
         elif path.startswith("/images/create"):
-            answer(writer, 200, {"X": [line for line in head.split("\r\n") if line.lower().startswith("x-")]})
+            respond(
+                writer, 200, {"X": [line for line in head.split("\r\n") if line.lower().startswith("x-")]}
+            )
         else:
-            answer(writer, 404, {"message": f"engine: no {path}"})
+            respond(writer, 404, {"message": f"engine: no {path}"})
         await writer.drain()
 
     def _network(self, method: str, words: list[str]) -> tuple[int, object]:
@@ -151,7 +153,7 @@ class FakeEngine:
         size = 0
         while size < length:
             size += len(await reader.read(65536))
-        answer(writer, 200, {"size": size})
+        respond(writer, 200, {"size": size})
         await writer.drain()
 
     async def _events(self, reader, writer, target, _head) -> None:  # type: ignore[no-untyped-def]
@@ -179,7 +181,7 @@ class FakeEngine:
             await writer.drain()
 
 
-def answer(writer: asyncio.StreamWriter, status: int, value: object, *, close: bool = True) -> None:
+def respond(writer: asyncio.StreamWriter, status: int, value: object, *, close: bool = True) -> None:
     body = value.encode() if isinstance(value, str) else json.dumps(value).encode()
     head = f"HTTP/1.1 {status} X\r\nApi-Version: 1.41\r\nOstype: linux\r\nServer: Docker/20.10.24 (linux)\r\n"
     head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"

@@ -26,12 +26,12 @@ from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
 from tests.fuzz.bytes_ import JSON_BYTES, JSON_TEXTS
 
-KNOWN = {200, 201, 400, 403, 404, 405, 409, 501, 503}
-DOCKERS_500 = ("update out of sequence", "filter: '", "code = Unknown")
+KNOWN_STATUSES = {200, 201, 400, 403, 404, 405, 409, 501, 503}
+DOCKER_500_ERRORS = ("update out of sequence", "filter: '", "code = Unknown")
 """Errors for which Docker also returns 500."""
 
 
-class House:
+class SharedServer:
     """A server and its cluster, shared by many requests."""
 
     def __init__(self) -> None:
@@ -84,8 +84,8 @@ class House:
 
 
 @pytest.fixture(scope="module")
-def house() -> Iterator[House]:
-    made = House()
+def house() -> Iterator[SharedServer]:
+    made = SharedServer()
     yield made
     made.close()
 
@@ -134,7 +134,7 @@ def bodies(draw: st.DrawFn) -> bytes:
     max_examples=250, derandomize=True, database=None, deadline=None, suppress_health_check=list(HealthCheck)
 )
 @given(data=st.data())
-def test_any_request(house: House, data: st.DataObject) -> None:
+def test_any_request(house: SharedServer, data: st.DataObject) -> None:
     method, route = data.draw(st.sampled_from(house.routes))
     target = route.replace("{id}", data.draw(REFERENCES))
     target = target.replace(
@@ -156,9 +156,9 @@ def test_any_request(house: House, data: st.DataObject) -> None:
     assert b"Traceback" not in text
     assert b"internal error" not in text
     if status == 500:
-        assert any(words in text.decode() for words in DOCKERS_500), text
+        assert any(words in text.decode() for words in DOCKER_500_ERRORS), text
     else:
-        assert status in KNOWN, (status, text)
+        assert status in KNOWN_STATUSES, (status, text)
     if status >= 400:
         assert control.current is before
         if method != "HEAD":

@@ -45,7 +45,7 @@ def query(value: object) -> str:
     return quote(json.dumps(value))
 
 
-async def ask(rig: Rig, data: bytes) -> tuple[int, str]:
+async def send_raw(rig: Rig, data: bytes) -> tuple[int, str]:
     """Send `data` and return the response status and text."""
     reader, writer = await asyncio.open_unix_connection(str(rig.socket))
     try:
@@ -129,7 +129,7 @@ async def test_bad_bytes(rig: Rig, caplog: pytest.LogCaptureFixture, name: str) 
     data, status = BAD[name]
     before = rig.control.current
     with caplog.at_level(logging.INFO):
-        found, text = await ask(rig, data)
+        found, text = await send_raw(rig, data)
     assert found == status, text
     assert rig.control.current is before, "nothing is changed"
     assert text, "a refusal says why"
@@ -141,16 +141,16 @@ async def test_bad_bytes(rig: Rig, caplog: pytest.LogCaptureFixture, name: str) 
 async def test_deep_nesting_long_token_and_long_filter_are_accepted(rig: Rig) -> None:
     token = base64.urlsafe_b64encode(json.dumps({"identitytoken": "t" * 20_000}).encode())
     spec = created_with(b'"Unknown": ' + b"[" * 90 + b"]" * 90)
-    status, text = await ask(rig, post("/services/create", spec, b"X-Registry-Auth: " + token))
+    status, text = await send_raw(rig, post("/services/create", spec, b"X-Registry-Auth: " + token))
     assert status == 201, text
-    status, text = await ask(rig, get(f"/services?filters={query({'name': ['web', 'x' * 12_000]})}"))
+    status, text = await send_raw(rig, get(f"/services?filters={query({'name': ['web', 'x' * 12_000]})}"))
     assert (status, len(json.loads(text))) == (200, 1)
-    status, text = await ask(rig, get("/v1.41.0/services"))
+    status, text = await send_raw(rig, get("/v1.41.0/services"))
     assert status == 200, text
 
 
 async def test_last_duplicate_key_wins(rig: Rig) -> None:
-    status, text = await ask(rig, post("/services/create", created_with(b'"Name": "last"')))
+    status, text = await send_raw(rig, post("/services/create", created_with(b'"Name": "last"')))
     assert status == 201, text
     status, found = await rig.call("GET", "/services/last")
     assert (status, found["Spec"]["Name"]) == (200, "last")

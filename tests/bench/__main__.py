@@ -81,7 +81,7 @@ def run(bench: Bench, *, trial: bool) -> str:
     return f"exited with status {status}; see its output above" if status else ""
 
 
-def chosen(only: list[str], budget: float) -> Iterator[Bench]:
+def select_benches(only: list[str], budget: float) -> Iterator[Bench]:
     """Yield the selected benchmarks that fit the remaining `budget`, in minutes."""
     end = time.monotonic() + 60 * budget
     for bench in BENCHES:
@@ -110,7 +110,7 @@ def main() -> int:
         return 0
     interrupts.install_handlers()
     ended = {}
-    for bench in chosen(options.only, options.budget):
+    for bench in select_benches(options.only, options.budget):
         print(f"\n==== {bench.name}: {bench.about} (about {bench.minutes:g} minutes)", flush=True)
         started = time.monotonic()
         wrong = run(bench, trial=options.trial)

@@ -35,17 +35,17 @@ from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.ports import NetworkPorts, VethPort
-from tests.agent.network.test_firewall import Quiet
-from tests.agent.stubs import StubState, fabric_worker
-from tests.bench.results import OURS, Notes, table
+from tests.agent.network.test_firewall import NullPorts
+from tests.agent.stubs import StubState, make_reconciler
+from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 T = TypeVar("T")
 NODE, LOCAL, NETWORK, MTU = "n1", "10.99.0.1", "net1", 1450
 
 
-class Still(Quiet):
+class NoopPorts(NullPorts):
     """No-op routing mesh, firewall and IPsec."""
 
     async def observe(self) -> str:
@@ -57,7 +57,7 @@ class Still(Quiet):
     async def clear(self) -> None: ...
 
 
-def table_of(endpoints: int, services: int) -> NetworkTable:
+def make_table(endpoints: int, services: int) -> NetworkTable:
     ends = [Endpoint(id=f"t{number:05}", name=f"t{number:05}", node_id=NODE, service_id=f"s{number % services:05}",
                      vtep=LOCAL, mac=mac(number), addresses=(address(number),), serving=True)
             for number in range(endpoints)]  # fmt: skip
@@ -92,12 +92,12 @@ class Machine:
 
     def agent(self) -> NetworkReconciler:
         """Return a new network reconciler."""
-        still = Still()
+        still = NoopPorts()
         ports = NetworkPorts(
             overlay=self.overlay, sandboxes=still, balancer=NftBalancer(), mesh=still, firewall=still, ipsec=still,
             dns=NetworkDnsServers(), driver=still, prober=still, path_prober=still,
         )  # fmt: skip
-        return fabric_worker(NODE, LOCAL, ports, self.disk, StubState(lambda: self.sandboxes))
+        return make_reconciler(NODE, LOCAL, ports, self.disk, StubState(lambda: self.sandboxes))
 
     async def contain(self, number: int) -> None:
         """Create a container's network namespace and endpoint, without a process."""
@@ -116,11 +116,11 @@ class Machine:
         self.disk.close()
 
 
-def told(table: NetworkTable, seq: int, before: NetworkTable | None = None) -> NetworkUpdates:
+def make_updates(table: NetworkTable, seq: int, before: NetworkTable | None = None) -> NetworkUpdates:
     return NetworkUpdates(seq=seq, full=before is None, deltas=(compute_delta(before, table),), removed=())
 
 
-async def done(agent: NetworkReconciler, count: int, vips: int) -> None:
+async def wait_programmed(agent: NetworkReconciler, count: int, vips: int) -> None:
     """Wait until every container namespace is programmed and DNS is being served."""
     while True:
         programmed = agent._rules.tables()
@@ -130,7 +130,7 @@ async def done(agent: NetworkReconciler, count: int, vips: int) -> None:
         await asyncio.sleep(0.02)
 
 
-async def life(agent: NetworkReconciler, work: Callable[[], asyncio.Future[None]]) -> float:
+async def time_agent(agent: NetworkReconciler, work: Callable[[], asyncio.Future[None]]) -> float:
     """Run `agent` until `work` completes and return the elapsed seconds."""
     running = asyncio.create_task(agent.run())
     started = time.perf_counter()
@@ -142,11 +142,11 @@ async def life(agent: NetworkReconciler, work: Callable[[], asyncio.Future[None]
     return spent
 
 
-async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) -> None:
+async def measure(machine: Machine, options: argparse.Namespace, notes: Samples) -> None:
     count, services = options.endpoints, options.services
-    table = table_of(count, services)
+    table = make_table(count, services)
     first = machine.agent()
-    first.update_tables(told(table, 1))
+    first.update_tables(make_updates(table, 1))
     await first.ensure_network(NETWORK)
     started = time.perf_counter()
     for number in range(count):
@@ -155,7 +155,7 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
     notes.add(
         "initial programming of all containers (s)",
         OURS,
-        await life(first, lambda: done(first, count, services)),
+        await time_agent(first, lambda: wait_programmed(first, count, services)),
     )
     whole = journal.SavedNetworks(tables={NETWORK: table})
     for turn in range(options.rounds):
@@ -167,7 +167,7 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
         notes.add(
             "restarted agent verifies all containers (s)",
             OURS,
-            await life(again, lambda again=again: done(again, count, services)),
+            await time_agent(again, lambda again=again: wait_programmed(again, count, services)),
         )
         more = msgspec.structs.replace(
             table,
@@ -176,23 +176,23 @@ async def measured(machine: Machine, options: argparse.Namespace, notes: Notes) 
                 ServiceEntry(id=f"z{turn}", name=f"late{turn}", vips=("10.60.250.1",)),
             ),
         )
-        again.update_tables(told(more, 2, table))
+        again.update_tables(make_updates(more, 2, table))
         notes.add(
             "one service change reaches all containers (s)",
             OURS,
-            await life(again, lambda again=again: done(again, count, services + 1)),
+            await time_agent(again, lambda again=again: wait_programmed(again, count, services + 1)),
         )
-        again.update_tables(told(table, 3, more))
-        await life(again, lambda again=again: done(again, count, services))
+        again.update_tables(make_updates(table, 3, more))
+        await time_agent(again, lambda again=again: wait_programmed(again, count, services))
 
 
-async def bench(lab: Lab, directory: Path, options: argparse.Namespace, notes: Notes) -> None:
+async def bench(lab: Lab, directory: Path, options: argparse.Namespace, notes: Samples) -> None:
     machine = Machine(lab, directory)
     (directory / "spaces").mkdir()
     lab.bridge("under")
     lab.plug(machine.home, "eth0", "under", f"{LOCAL}/24")
     try:
-        await measured(machine, options, notes)
+        await measure(machine, options, notes)
     finally:
         await machine.close()
 
@@ -204,15 +204,15 @@ def main() -> None:
     parser.add_argument("--endpoints", type=int, default=1000)
     parser.add_argument("--services", type=int, default=100)
     parser.add_argument("--rounds", type=int, default=3)
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.adoption", write=options.write) as report:
-        in_a_lab(lambda lab, directory: bench(lab, directory, options, notes))
+        run_in_lab(lambda lab, directory: bench(lab, directory, options, notes))
         report.add(*table(notes.figures))
 
 
-def in_a_lab(work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
+def run_in_lab(work: Callable[[Lab, Path], Coroutine[Any, Any, T]]) -> T:
     """Run `work` with temporary namespaces and a temporary directory."""
     lab = Lab()
     with tempfile.TemporaryDirectory() as directory:

@@ -26,15 +26,15 @@ from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import SandboxTable, VirtualService
-from tests.bench.results import OURS, Notes, table
+from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 VIP, BACKENDS = "10.50.0.2", ("10.50.0.11", "10.50.0.12")
 PORT = 80
 BATCH = 100
 """Connections per timing sample."""
-CUT = struct.pack("ii", 1, 0)
+LINGER_RESET = struct.pack("ii", 1, 0)
 TRACKED = "table ip one { chain a { type filter hook output priority 0; ct state invalid accept; }; }\n"
 ENGINE = """
 table ip engine {
@@ -44,26 +44,26 @@ table ip engine {
  chain dns_post { ip saddr 127.0.0.11 tcp sport 43053 snat to :53; ip saddr 127.0.0.11 udp sport 43054 snat to :53; }
 }
 """
-FLOOR = f"""
+BASELINE_RULES = f"""
 table ip one {{
  chain out {{ type nat hook output priority -100; ip daddr {VIP} dnat to {BACKENDS[0]}; }}
 }}
 """
-WAYS = {
+PATHS = {
     "direct, no rules": ("", False, BACKENDS[0]),
     "direct, connection tracking": (TRACKED, False, BACKENDS[0]),
     "direct, Engine rules": (ENGINE, False, BACKENDS[0]),
     "direct, Engine and swarmpy rules": (ENGINE, True, BACKENDS[0]),
-    "baseline: one DNAT rule": (FLOOR, False, VIP),
-    "baseline with Engine rules": (ENGINE + FLOOR, False, VIP),
+    "baseline: one DNAT rule": (BASELINE_RULES, False, VIP),
+    "baseline with Engine rules": (ENGINE + BASELINE_RULES, False, VIP),
     "VIP, swarmpy rules": ("", True, VIP),
     "VIP, Engine and swarmpy rules": (ENGINE, True, VIP),
 }
 """Per path: other nftables rules, whether swarmpy's rules are installed, and the destination."""
-TOOK = "time (ms)"
+TIME_LABEL = "time (ms)"
 
 
-def table_of(services: int, backends: int, changed: int = -1) -> SandboxTable:
+def make_table(services: int, backends: int, changed: int = -1) -> SandboxTable:
     made = [VirtualService(VIP, BACKENDS)]
     for number in range(services):
         at = f"{number // 250}.{number % 250 + 1}"
@@ -72,7 +72,7 @@ def table_of(services: int, backends: int, changed: int = -1) -> SandboxTable:
     return SandboxTable(services=tuple(made))
 
 
-def spawned(commands: str) -> None:
+def run_nft_subprocess(commands: str) -> None:
     subprocess.run(["nft", "-f", "-"], input=commands, text=True, check=True)
 
 
@@ -82,16 +82,16 @@ def timed(work: Callable[[], object]) -> float:
     return (time.perf_counter() - started) * 1000
 
 
-def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
+def measure_programming(notes: Samples, space: str, options: argparse.Namespace) -> None:
     """Time all of `apply` (fingerprint check, transaction, flow deletion, new fingerprint) with both
     backends.
     """
     first, second = (
-        table_of(options.services, options.backends),
-        table_of(options.services, options.backends, 7),
+        make_table(options.services, options.backends),
+        make_table(options.services, options.backends, 7),
     )
     for _ in range(options.rounds):
-        for way, run in ((OURS, libnftables.run), ("nft subprocess", spawned)):
+        for way, run in ((OURS, libnftables.run), ("nft subprocess", run_nft_subprocess)):
             balancer = NftBalancer(run)
             steps = (
                 (
@@ -106,12 +106,12 @@ def programming(notes: Notes, space: str, options: argparse.Namespace) -> None:
                 ("all rules removed", balancer._clear),
             )
             for name, work in steps:
-                notes.add(f"{name}: {TOOK}", way, run_in_netns(space, timed, work))
+                notes.add(f"{name}: {TIME_LABEL}", way, run_in_netns(space, timed, work))
         looked = run_in_netns(space, timed, lambda: conntrack.delete_flows(lambda flow: False))
-        notes.add(f"conntrack table scan: {TOOK}", OURS, looked)
+        notes.add(f"conntrack table scan: {TIME_LABEL}", OURS, looked)
 
 
-def listening(space: str) -> socket.socket:
+def listen(space: str) -> socket.socket:
     made = run_in_netns(space, socket.socket)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     made.bind(("", PORT))
@@ -138,32 +138,34 @@ def batch(address: str, servers: list[socket.socket]) -> float:
             break
         served.send(b"hello")
         client.recv(10)
-        served.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CUT)
+        served.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
         client.close()
         served.close()
     return (time.perf_counter() - started) / BATCH * 1e6
 
 
-def in_turn(rounds: int, measure: Callable[[str], float]) -> dict[str, list[float]]:
+def measure_interleaved(rounds: int, measure: Callable[[str], float]) -> dict[str, list[float]]:
     """Call `measure` for each path, in a new random order each round."""
-    found: dict[str, list[float]] = {name: [] for name in WAYS}
+    found: dict[str, list[float]] = {name: [] for name in PATHS}
     for _ in range(rounds):
-        for name in random.sample(list(WAYS), len(WAYS)):
+        for name in random.sample(list(PATHS), len(PATHS)):
             found[name].append(measure(name))
     return found
 
 
-def opening(spaces: dict[str, str], homes: list[str], options: argparse.Namespace) -> list[str]:
+def measure_connection_setup(
+    spaces: dict[str, str], homes: list[str], options: argparse.Namespace
+) -> list[str]:
     """Return a table of median connection setup times in µs."""
-    servers = [listening(home) for home in homes]
+    servers = [listen(home) for home in homes]
 
     def measure(name: str) -> float:
-        address = WAYS[name][2]
-        balanced = address == VIP and WAYS[name][1]
+        address = PATHS[name][2]
+        balanced = address == VIP and PATHS[name][1]
         return run_in_netns(spaces[name], batch, address, servers if balanced else servers[:1])
 
-    in_turn(3, measure)
-    found = in_turn(options.rounds * options.connections // BATCH, measure)
+    measure_interleaved(3, measure)
+    found = measure_interleaved(options.rounds * options.connections // BATCH, measure)
     for server in servers:
         server.close()
     base = statistics.median(found["direct, no rules"])
@@ -189,22 +191,22 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--connections", type=int, default=3000)
     parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes, lab = Notes(), Lab()
+    notes, lab = Samples(), Lab()
     with Report("tests.bench.balancer", write=options.write) as report:
         try:
             lab.bridge("br0")
             homes = [lab.space(f"b{number}") for number in range(len(BACKENDS))]
             for home, address in zip(homes, BACKENDS, strict=True):
                 lab.plug(home, "eth0", "br0", f"{address}/24")
-            programming(notes, lab.space("scratch"), options)
+            measure_programming(notes, lab.space("scratch"), options)
             pin(options.core)
-            opened = opening(clients(lab, options), homes, options)
+            opened = measure_connection_setup(clients(lab, options), homes, options)
         finally:
             lab.close()
         title = f"Time to program {options.services:,} services of {options.backends} tasks in a container"
-        report.chart("programming", title, notes.figures, TOOK)
+        report.chart("programming", title, notes.figures, TIME_LABEL)
         report.add(*table(notes.figures))
         report.add(*opened)
 
@@ -212,14 +214,14 @@ def main() -> None:
 def clients(lab: Lab, options: argparse.Namespace) -> dict[str, str]:
     """Create a client namespace for each path."""
     spaces = {}
-    for number, (name, (others, ours, _)) in enumerate(WAYS.items(), 21):
+    for number, (name, (others, ours, _)) in enumerate(PATHS.items(), 21):
         space = spaces[name] = lab.space(f"c{number}")
         lab.plug(space, "eth0", "br0", f"10.50.0.{number}/24")
         if others:
             run_in_netns(space, libnftables.run, others)
         if ours:
             run_in_netns(
-                space, NftBalancer()._apply, space, table_of(options.services, options.backends), None
+                space, NftBalancer()._apply, space, make_table(options.services, options.backends), None
             )
     return spaces
 

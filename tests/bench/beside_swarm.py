@@ -31,71 +31,71 @@ from swarmpy.lab.layout import BALANCERS, Lab, Node
 from swarmpy.lab.processes import wait_until
 from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
-    ENOUGH,
+    WAIT_TIMEOUT,
     ApiCallError,
     Contender,
     DockerSwarm,
+    EventLog,
     Swarmpy,
-    Watched,
     containers,
     image_of,
-    watching,
+    watch_events,
     without_live_restore,
 )
-from tests.bench.results import Notes, table
-from tests.bench_lab import own_lab
-from tests.report import Report, flag
+from tests.bench.results import Samples, table
+from tests.bench_lab import temporary_lab
+from tests.report import Report, add_write_option
 
-LIMIT = "Engines alone"
-HEALED = "recovery time (s)"
-LOST = "worker machine killed"
-SILENCE = 4.5
+BASELINE = "Engines alone"
+RECOVERY_LABEL = "recovery time (s)"
+WORKER_LOST_LABEL = "worker machine killed"
+HEARTBEAT_TIMEOUT = 4.5
 """swarmpy's default heartbeat timeout, in seconds."""
-ON_SILENCE = (
+HEARTBEAT_NOTE = (
     "By default, a worker is marked down after 15 s without a heartbeat in Docker Swarm and after "
-    f"{SILENCE:g} s in swarmpy, which explains most of the difference. With equal timeouts, Docker Swarm still "
+    f"{HEARTBEAT_TIMEOUT:g} s in swarmpy, which explains most of the difference. With equal timeouts, Docker Swarm still "
     "waits for the restart delay (5 s), which swarmpy applies only to tasks that failed on their own."
 )
-WRITE = 0.5
+WRITE_TIMEOUT = 0.5
 """Timeout in seconds for a write after the leader is killed. A write stuck on the dead leader is retried."""
 IN_FLIGHT = 2
-EACH = 20
+IDLE_CONTAINERS = 20
 """Sleeping containers per node in the idle case."""
-MANAGING = {b"daemon", b"swarmpy.standin"}
+DAEMON_ARGS = {b"daemon", b"swarmpy.standin"}
 """Command-line arguments that identify swarmpy's processes on a node."""
 TICK = os.sysconf("SC_CLK_TCK")
 
 
-def create(one: Contender, notes: Notes, replicas: int) -> None:
+def create(one: Contender, notes: Samples, replicas: int) -> None:
     """Create a service and record when its first, median and last containers start."""
     name = f"create-{replicas}"
-    with watching(one.lab) as watched:
-        spent, started_at = _spent(one.lab), time.time()
+    with watch_events(one.lab) as watched:
+        spent, started_at = _cpu_seconds(one.lab), time.time()
         one.create(name, replicas)
         started = [at - started_at for at in _await(watched, "start", name, replicas)]
-        _starts(notes, one.name, started, _share(one.lab, spent, started_at))
+        _record_starts(notes, one.name, started, _cpu_percent(one.lab, spent, started_at))
     one.remove(name)
 
 
-def _await(watched: Watched, event: str, service: str, count: int) -> list[float]:
+def _await(watched: EventLog, event: str, service: str, count: int) -> list[float]:
     """Wait for `count` container events of `service` and return their times."""
     watched.wait(lambda: len(watched.times(event, service)) >= count)
     return watched.times(event, service)[:count]
 
 
-def _spent(lab: Lab) -> float:
+def _cpu_seconds(lab: Lab) -> float:
     """Return the total CPU seconds used by all Engines and daemons."""
     return sum(_cost(lab, node)[0] for node in lab.members)
 
 
-def _share(lab: Lab, spent: float, since: float) -> float:
+def _cpu_percent(lab: Lab, spent: float, since: float) -> float:
     """Return their CPU usage since `since`, in percent of all cores. Unlike seconds, it is independent of
     host speed.
     """
-    return 100 * (_spent(lab) - spent) / ((time.time() - since) * len(os.sched_getaffinity(0)))
+    return 100 * (_cpu_seconds(lab) - spent) / ((time.time() - since) * len(os.sched_getaffinity(0)))
 
 
-def _starts(notes: Notes, who: str, started: list[float], share: float) -> None:
+def _record_starts(notes: Samples, who: str, started: list[float], share: float) -> None:
     count = len(started)
     notes.add(f"create {count}: first container (s)", who, started[0])
     notes.add(f"create {count}: median container (s)", who, statistics.median(started))
@@ -103,32 +103,32 @@ def _starts(notes: Notes, who: str, started: list[float], share: float) -> None:
     notes.add(f"create {count}: CPU of Engines and daemons (% of all cores)", who, share)
 
 
-def plain_starts(lab: Lab, notes: Notes, count: int) -> None:
+def plain_starts(lab: Lab, notes: Samples, count: int) -> None:
     """Baseline: start `count` containers directly on the Engines."""
-    with watching(lab) as watched:
-        spent, started_at = _spent(lab), time.time()
+    with watch_events(lab) as watched:
+        spent, started_at = _cpu_seconds(lab), time.time()
         with plain(lab, count):
             started = [at - started_at for at in _await(watched, "start", "plain", count)]
-            _starts(notes, LIMIT, started, _share(lab, spent, started_at))
+            _record_starts(notes, BASELINE, started, _cpu_percent(lab, spent, started_at))
 
 
-def plain_scale(lab: Lab, notes: Notes) -> None:
+def plain_scale(lab: Lab, notes: Samples) -> None:
     """Baseline: start and remove 90 containers while 10 others are running."""
-    with plain(lab, 10), watching(lab) as watched:
+    with plain(lab, 10), watch_events(lab) as watched:
         started_at = time.time()
         with plain(lab, 90):
             started = _await(watched, "start", "plain", 90)
-            _scaled(notes, LIMIT, [at - started_at for at in started])
+            _record_scale_up(notes, BASELINE, [at - started_at for at in started])
             started_at = time.time()
-        _shrunk(notes, LIMIT, watched, "plain", started_at)
+        _record_scale_down(notes, BASELINE, watched, "plain", started_at)
 
 
-def _shrunk(notes: Notes, who: str, watched: Watched, service: str, started: float) -> None:
+def _record_scale_down(notes: Samples, who: str, watched: EventLog, service: str, started: float) -> None:
     for what, event in (("stopped", "die"), ("removed", "destroy")):
         notes.add(f"scale 100 to 10: all {what} (s)", who, _await(watched, event, service, 90)[-1] - started)
 
 
-def _scaled(notes: Notes, who: str, started: list[float]) -> None:
+def _record_scale_up(notes: Samples, who: str, started: list[float]) -> None:
     notes.add("scale 10 to 100: first container (s)", who, started[0])
     notes.add("scale 10 to 100: last container (s)", who, started[-1])
 
@@ -150,8 +150,8 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
         return engine, container
 
     def end(engine: Path, container: str) -> None:
-        engine_client.request(engine, "POST", f"{container}/stop", b"", timeout=ENOUGH)
-        engine_client.request(engine, "DELETE", f"{container}?force=1", timeout=ENOUGH)
+        engine_client.request(engine, "POST", f"{container}/stop", b"", timeout=WAIT_TIMEOUT)
+        engine_client.request(engine, "DELETE", f"{container}?force=1", timeout=WAIT_TIMEOUT)
 
     with ExitStack() as stack:
         pools = [(node, ThreadPoolExecutor(IN_FLIGHT)) for node in lab.members]
@@ -165,19 +165,19 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
             ending.result()
 
 
-def rolling(one: Contender, notes: Notes) -> None:
+def rolling(one: Contender, notes: Samples) -> None:
     """Time a rolling update of 20 tasks, two at a time, with no delay."""
     one.create("rolling", 20)
     _await_running(one, "rolling", 20)
-    with watching(one.lab) as watched:
+    with watch_events(one.lab) as watched:
         started = time.time()
-        one.update("rolling", _touched)
+        one.update("rolling", _force_update)
         last = _await(watched, "start", "rolling", 20)[-1]
     notes.add("rolling update of 20, two at a time: last container (s)", one.name, last - started)
     one.remove("rolling")
 
 
-def _touched(spec: dict) -> None:  # type: ignore[type-arg]
+def _force_update(spec: dict) -> None:  # type: ignore[type-arg]
     spec["TaskTemplate"]["ForceUpdate"] = spec["TaskTemplate"].get("ForceUpdate", 0) + 1
 
 
@@ -186,48 +186,48 @@ def _await_running(one: Contender, name: str, replicas: int) -> None:
         found = [each for node in one.lab.members for each in containers(one.lab, node, name)]
         return sum(each["State"] == "running" for each in found) == replicas
 
-    wait_until(run, ENOUGH, f"{replicas} replicas of {name} are running")
+    wait_until(run, WAIT_TIMEOUT, f"{replicas} replicas of {name} are running")
 
 
-def scale(one: Contender, notes: Notes) -> None:
+def scale(one: Contender, notes: Samples) -> None:
     """Time scaling from 10 to 100 replicas and back."""
     one.create("scaled", 10)
     _await_running(one, "scaled", 10)
-    with watching(one.lab) as watched:
+    with watch_events(one.lab) as watched:
         started_at = time.time()
         one.update("scaled", lambda spec: spec["Mode"]["Replicated"].update(Replicas=100))
         started = _await(watched, "start", "scaled", 90)
-    _scaled(notes, one.name, [at - started_at for at in started])
-    with watching(one.lab) as watched:
+    _record_scale_up(notes, one.name, [at - started_at for at in started])
+    with watch_events(one.lab) as watched:
         started_at = time.time()
         one.update("scaled", lambda spec: spec["Mode"]["Replicated"].update(Replicas=10))
-        _shrunk(notes, one.name, watched, "scaled", started_at)
+        _record_scale_down(notes, one.name, watched, "scaled", started_at)
     one.remove("scaled")
 
 
-def failover(one: Contender, notes: Notes, what: str, killed: str) -> None:
+def failover(one: Contender, notes: Samples, what: str, killed: str) -> None:
     """Kill the leader's process or host ("node") and time until another manager accepts a write."""
     leader = one.leader()
     other = next(node for node in one.lab.members if node.role == "manager" and node != leader)
 
     def written() -> bool:
         try:
-            one.create(f"after-{time.time_ns()}", 0, asked=other, timeout=WRITE)
+            one.create(f"after-{time.time_ns()}", 0, asked=other, timeout=WRITE_TIMEOUT)
         except (ApiCallError, OSError, http.client.HTTPException):
             return False
         return True
 
     started = time.monotonic()
     labs.kill(one.lab, leader, killed)
-    wait_until(written, ENOUGH, "a write succeeds")
-    notes.add(f"{what}: {HEALED}", one.name, time.monotonic() - started)
-    _start_again(one, leader)
-    _await_whole(one)
+    wait_until(written, WAIT_TIMEOUT, "a write succeeds")
+    notes.add(f"{what}: {RECOVERY_LABEL}", one.name, time.monotonic() - started)
+    _restart(one, leader)
+    _await_ready(one)
     for service in one.ask(other, "GET", "/services"):
         one.ask(other, "DELETE", f"/services/{service['ID']}")
 
 
-def _start_again(one: Contender, node: Node) -> None:
+def _restart(one: Contender, node: Node) -> None:
     """Restart whichever parts of `node` were killed."""
     if nodes.init_process(one.lab, node) is None:
         labs.start(one.lab, node, "node")
@@ -237,7 +237,7 @@ def _start_again(one: Contender, node: Node) -> None:
         one.revive(node)
 
 
-def _await_whole(one: Contender) -> None:
+def _await_ready(one: Contender) -> None:
     """Wait until every manager reports all nodes as ready."""
 
     def whole() -> bool:
@@ -247,47 +247,47 @@ def _await_whole(one: Contender) -> None:
         except ApiCallError:
             return False  # a restarted manager does not know the leader yet
 
-    wait_until(whole, ENOUGH, "all nodes are ready again")
+    wait_until(whole, WAIT_TIMEOUT, "all nodes are ready again")
 
 
-def node_loss(one: Contender, notes: Notes, what: str = LOST) -> None:
+def node_loss(one: Contender, notes: Samples, what: str = WORKER_LOST_LABEL) -> None:
     """Kill a worker's host and time until its tasks run elsewhere."""
     victim = one.lab.members[-1]
     rest = [node for node in one.lab.members if node != victim]
     one.create("moved", 10)
     _await_running(one, "moved", 10)
     lost = len(containers(one.lab, victim, "moved"))
-    with watching(one.lab, rest) as watched:
+    with watch_events(one.lab, rest) as watched:
         started = time.time()
         labs.kill(one.lab, victim, "node")
         last = _await(watched, "start", "moved", lost)[-1]
-    notes.add(f"{what}: {HEALED}", one.name, last - started)
-    _start_again(one, victim)
-    _await_whole(one)
+    notes.add(f"{what}: {RECOVERY_LABEL}", one.name, last - started)
+    _restart(one, victim)
+    _await_ready(one)
     one.remove("moved")
 
 
-def equal_silence(one: Contender, notes: Notes) -> None:
+def node_loss_equal_timeout(one: Contender, notes: Samples) -> None:
     """Measure node loss with the same heartbeat timeout for both orchestrators."""
-    with one.losing_after(SILENCE):
-        node_loss(one, notes, f"{LOST}, {SILENCE:g} s heartbeat timeout")
+    with one.losing_after(HEARTBEAT_TIMEOUT):
+        node_loss(one, notes, f"{WORKER_LOST_LABEL}, {HEARTBEAT_TIMEOUT:g} s heartbeat timeout")
 
 
-def idle(one: Contender, notes: Notes) -> None:
+def idle(one: Contender, notes: Samples) -> None:
     """Measure the cost of 20 sleeping containers per node."""
-    one.create("idle", EACH * len(one.lab.members))
-    _await_running(one, "idle", EACH * len(one.lab.members))
-    _rest(one.lab, notes, one.name)
+    one.create("idle", IDLE_CONTAINERS * len(one.lab.members))
+    _await_running(one, "idle", IDLE_CONTAINERS * len(one.lab.members))
+    _measure_idle(one.lab, notes, one.name)
     one.remove("idle")
 
 
-def plain_rest(lab: Lab, notes: Notes) -> None:
+def plain_idle(lab: Lab, notes: Samples) -> None:
     """Baseline: measure the idle cost without a cluster."""
-    with plain(lab, EACH * len(lab.members)):
-        _rest(lab, notes, LIMIT)
+    with plain(lab, IDLE_CONTAINERS * len(lab.members)):
+        _measure_idle(lab, notes, BASELINE)
 
 
-def _rest(lab: Lab, notes: Notes, who: str, seconds: float = 30.0) -> None:
+def _measure_idle(lab: Lab, notes: Samples, who: str, seconds: float = 30.0) -> None:
     """Record the idle CPU and memory usage of the daemons and Engines."""
     time.sleep(5.0)  # let startup activity settle: health checks, status updates, Raft entries
     before = {node.name: _cost(lab, node) for node in lab.members}
@@ -307,7 +307,7 @@ def _cost(lab: Lab, node: Node) -> tuple[float, float]:
             if not entry.name.isdigit() or os.readlink(entry / "ns/pid") != space:
                 continue
             command = (entry / "cmdline").read_bytes().split(b"\0")
-            if not command[0].endswith((b"dockerd", b"containerd")) and MANAGING.isdisjoint(command):
+            if not command[0].endswith((b"dockerd", b"containerd")) and DAEMON_ARGS.isdisjoint(command):
                 continue
             fields = (entry / "stat").read_text().rpartition(")")[2].split()
             spent += (int(fields[11]) + int(fields[12])) / TICK
@@ -320,11 +320,11 @@ def _cost(lab: Lab, node: Node) -> tuple[float, float]:
 CHARTS = (
     ("starts", "Time until a service's containers are running",
      ("first container (s)", "median container (s)", "last container (s)")),
-    ("healing", "Recovery time after a leader or worker is killed", (HEALED,)),
+    ("healing", "Recovery time after a leader or worker is killed", (RECOVERY_LABEL,)),
     ("idle", "Cost of an idle node with 20 sleeping containers",
      ("CPU (% of a core)", "memory (MiB)")),
 )  # fmt: skip
-CORE: dict[str, Callable[[Contender, Notes], None]] = {
+CORE: dict[str, Callable[[Contender, Samples], None]] = {
     "create-100": lambda item, notes: create(item, notes, 100),
     "create-200": lambda item, notes: create(item, notes, 200),
     "scale": scale,
@@ -333,18 +333,18 @@ CORE: dict[str, Callable[[Contender, Notes], None]] = {
     "failover": lambda item, notes: failover(item, notes, "leader process killed", item.program),
     "leader-loss": lambda item, notes: failover(item, notes, "leader machine killed", "node"),
     "node-loss": node_loss,
-    "equal-silence": equal_silence,
+    "equal-silence": node_loss_equal_timeout,
 }
 CASES = CORE | networks_beside_swarm.CASES
-LIMITS: dict[str, Callable[[Lab, Notes], None]] = {
+BASELINES: dict[str, Callable[[Lab, Samples], None]] = {
     "create-100": lambda lab, notes: plain_starts(lab, notes, 100),
     "create-200": lambda lab, notes: plain_starts(lab, notes, 200),
     "scale": plain_scale,
-    "idle": plain_rest,
+    "idle": plain_idle,
 }
 
 
-def measure(lab: Lab, notes: Notes, rounds: int, cases: list[str]) -> list[str]:
+def measure(lab: Lab, notes: Samples, rounds: int, cases: list[str]) -> list[str]:
     """Run `cases` for `rounds` rounds and return the failures."""
     contenders: list[Contender] = [DockerSwarm(lab), Swarmpy(lab)]
     failed = []
@@ -352,13 +352,13 @@ def measure(lab: Lab, notes: Notes, rounds: int, cases: list[str]) -> list[str]:
         first, second = contenders if number % 2 == 0 else contenders[::-1]
         failed += _round(first, notes, number + 1, cases)
         for case in cases:  # baselines run between the two, close to both, because host speed varies
-            if case in LIMITS:
-                LIMITS[case](lab, notes)
+            if case in BASELINES:
+                BASELINES[case](lab, notes)
         failed += _round(second, notes, number + 1, cases)
     return failed
 
 
-def _round(one: Contender, notes: Notes, number: int, cases: list[str]) -> list[str]:
+def _round(one: Contender, notes: Samples, number: int, cases: list[str]) -> list[str]:
     print(f"round {number}: {one.name}", flush=True)
     failed = []
     one.form()
@@ -369,7 +369,7 @@ def _round(one: Contender, notes: Notes, number: int, cases: list[str]) -> list[
             failed.append(f"{case} of {one.name} in round {number}: {error}")
             print(f"FAILED: {failed[-1]}", flush=True)
             for node in one.lab.members:  # the case may have failed between a kill and the restart
-                _start_again(one, node)
+                _restart(one, node)
             one.dissolve()
             one.form()
     one.dissolve()
@@ -385,18 +385,20 @@ def main() -> int:
     parser.add_argument("--only", action="append", choices=sorted(CASES), default=[])
     parser.add_argument("--managers", type=int, default=3)
     parser.add_argument("--balancer", choices=BALANCERS, default="auto")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes, name = Notes(), f"beside-{os.getpid()}"
+    notes, name = Samples(), f"beside-{os.getpid()}"
     with Report("tests.bench.beside_swarm", write=options.write) as report:
-        with own_lab(name, managers=options.managers, with_cluster=False, balancer=options.balancer) as lab:
+        with temporary_lab(
+            name, managers=options.managers, with_cluster=False, balancer=options.balancer
+        ) as lab:
             without_live_restore(lab)
             failed = measure(lab, notes, options.rounds, options.only or list(CORE))
         for chart, title, panels in CHARTS:
             report.chart(chart, title, notes.figures, *panels)
         report.add(*table(notes.figures, DockerSwarm.name))
-        if any(what.startswith(LOST) for what in notes.figures):
-            report.add(ON_SILENCE)
+        if any(what.startswith(WORKER_LOST_LABEL) for what in notes.figures):
+            report.add(HEARTBEAT_NOTE)
         report.add(*(f"- Failed: {item}" for item in failed))
     return 1 if failed else 0
 

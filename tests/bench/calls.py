@@ -30,24 +30,31 @@ from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import wait_until
-from tests.bench.contenders import ENOUGH, ApiCallError, Contender, DockerSwarm, Swarmpy, without_live_restore
+from tests.bench.contenders import (
+    WAIT_TIMEOUT,
+    ApiCallError,
+    Contender,
+    DockerSwarm,
+    Swarmpy,
+    without_live_restore,
+)
 from tests.bench.profiled import DUMPED, PROFILE
-from tests.bench.results import Figures, Notes, spread, table
-from tests.bench_lab import own_lab
-from tests.report import Report, flag
+from tests.bench.results import Figures, Samples, spread, table
+from tests.bench_lab import temporary_lab
+from tests.report import Report, add_write_option
 
-HALF, MOST = "p50 (ms)", "p99 (ms)"
-SPENT = "CPU, leader (ms)", "CPU, followers (ms)"
-LOOK = 0.01
+P50, P99 = "p50 (ms)", "p99 (ms)"
+CPU_LABELS = "CPU, leader (ms)", "CPU, followers (ms)"
+POLL_INTERVAL = 0.01
 """Polling interval for node readiness, in seconds. `wait_until` would back off when responses are slow."""
-SHOWN = 45
+PROFILE_ROWS = 45
 """Number of functions printed per profile."""
 
 
 class Bench:
     """API measurements for one orchestrator."""
 
-    def __init__(self, one: Contender, notes: Notes, calls: int, profiles: Path | None) -> None:
+    def __init__(self, one: Contender, notes: Samples, calls: int, profiles: Path | None) -> None:
         self.one, self.notes, self.calls, self.profiles = one, notes, calls, profiles
         self.taken: dict[str, list[float]] = {}
         """Latencies in milliseconds, by call."""
@@ -66,7 +73,7 @@ class Bench:
             self.look()
             CASES[case](self)
         except ApiCallError as error:
-            wait_until(self._tidied, ENOUGH, "leftover services are removed")
+            wait_until(self._tidied, WAIT_TIMEOUT, "leftover services are removed")
             return f"{case} of {self.one.name}: {error}"
         return ""
 
@@ -140,9 +147,9 @@ class Bench:
             self.one.join(machine, token)
             answered = time.perf_counter() - started
             while self._newcomer(known) != role:
-                if time.perf_counter() > started + ENOUGH:
+                if time.perf_counter() > started + WAIT_TIMEOUT:
                     raise TimeoutError(f"the {role} is not ready")
-                time.sleep(LOOK)
+                time.sleep(POLL_INTERVAL)
             ready = time.perf_counter() - started
         self.notes.add(f"join, {role}: call returns (ms)", self.one.name, 1000 * answered)
         self.notes.add(f"join, {role}: node ready (ms)", self.one.name, 1000 * ready)
@@ -150,7 +157,7 @@ class Bench:
             self._demote(next(each for each in self._nodes() if each["ID"] not in known))
         wait_until(
             lambda: any(each["Status"]["State"] == "down" for each in self._nodes()),
-            ENOUGH,
+            WAIT_TIMEOUT,
             "the old node is down",
         )
         for each in self._nodes():
@@ -167,7 +174,7 @@ class Bench:
         )
         wait_until(
             lambda: "ManagerStatus" not in self.one.ask(self.leader, "GET", path),
-            ENOUGH,
+            WAIT_TIMEOUT,
             "the node is demoted",
         )
 
@@ -203,8 +210,8 @@ class Bench:
         """Record the results of all rounds."""
         for what, taken in self.taken.items():
             taken.sort()
-            self.notes.add(f"{what}: {HALF}", self.one.name, statistics.median(taken))
-            self.notes.add(f"{what}: {MOST}", self.one.name, taken[int(len(taken) * 0.99)])
+            self.notes.add(f"{what}: {P50}", self.one.name, statistics.median(taken))
+            self.notes.add(f"{what}: {P99}", self.one.name, taken[int(len(taken) * 0.99)])
             for key in (key for key in self.spent if key.startswith(f"{what}: ")):
                 self.notes.add(key, self.one.name, 1000 * self.spent[key] / len(taken))
 
@@ -213,7 +220,7 @@ class Bench:
         sums = dict.fromkeys(("leader", "followers", "workers"), 0.0)
         for node in self.one.lab.members:
             who = "leader" if node == self.leader else "workers" if node.role == "worker" else "followers"
-            sums[who] += processor(self.one.lab, node, self.one.program)
+            sums[who] += cpu_seconds(self.one.lab, node, self.one.program)
         return sums
 
     @contextmanager
@@ -238,10 +245,12 @@ class Bench:
         nodes.signal_program(self.one.lab, node, self.one.program, signal.SIGUSR2)
         wait_until(done.exists, 10, "the profile is written")
         print(f"\n==== {what}: {node.name} ({'leader' if node == self.leader else node.role})", flush=True)
-        pstats.Stats(str(self.profiles / PROFILE.format(node.name))).sort_stats("tottime").print_stats(SHOWN)
+        pstats.Stats(str(self.profiles / PROFILE.format(node.name))).sort_stats("tottime").print_stats(
+            PROFILE_ROWS
+        )
 
 
-def processor(lab: Lab, node: Node, program: str) -> float:
+def cpu_seconds(lab: Lab, node: Node, program: str) -> float:
     """Return the CPU seconds used by `program` on `node`, including threads that have exited."""
     process = nodes.find_program(lab, node, program)
     assert process is not None
@@ -266,7 +275,7 @@ def under_profiler(one: Swarmpy, directory: Path) -> None:
         )
         wait_until(
             lambda: list(one.states().values()) == ["ready"] * len(one.lab.members),
-            ENOUGH,
+            WAIT_TIMEOUT,
             "all nodes are ready",
         )
 
@@ -276,12 +285,12 @@ def by_call(figures: Figures) -> list[str]:
     everyone = [
         item.name for item in (DockerSwarm, Swarmpy) if any(item.name in by for by in figures.values())
     ]
-    calls = [name.removesuffix(f": {HALF}") for name in figures if name.endswith(HALF)]
+    calls = [name.removesuffix(f": {P50}") for name in figures if name.endswith(P50)]
     kinds = ("p50", "p99", "CPU (leader + followers)")
     lines = [f"| Call (times in ms) | {' | '.join(f'{kind}: {who}' for kind in kinds for who in everyone)} |"]
     lines.append("|---" * (1 + len(kinds) * len(everyone)) + "|")
     for call in calls:
-        halves, most, leader, others = (figures[f"{call}: {of_it}"] for of_it in (HALF, MOST, *SPENT))
+        halves, most, leader, others = (figures[f"{call}: {of_it}"] for of_it in (P50, P99, *CPU_LABELS))
         # An orchestrator that failed a case has no figures for it.
         cells = [spread(by.get(who, ())) for by in (halves, most) for who in everyone]
         cells += [" + ".join(spread(by[who]) for by in (leader, others) if who in by) for who in everyone]
@@ -303,19 +312,19 @@ def main() -> None:
     parser.add_argument("--profile", action="store_true")
     parser.add_argument("--docker", action="store_true")
     parser.add_argument("--name", default=f"calls-{os.getpid()}", help="Lab name (%(default)s)")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.calls", write=options.write) as report:
         failed = measure(notes, options)
         if failed:
             print(*by_call(notes.figures), *(f"FAILED: {item}" for item in failed), sep="\n", flush=True)
             sys.exit(1)  # skips the report, so the page is left unchanged
-        report.chart("calls", "API latency", notes.figures, HALF, MOST)
+        report.chart("calls", "API latency", notes.figures, P50, P99)
         report.add(*by_call(notes.figures))
 
 
-def measure(notes: Notes, options: argparse.Namespace) -> list[str]:
+def measure(notes: Samples, options: argparse.Namespace) -> list[str]:
     """Run all cases, alternating between orchestrators, and return the failures."""
     kinds: list[type[Contender]] = [Swarmpy, DockerSwarm] if options.docker else [Swarmpy]
     with ExitStack() as stack:
@@ -323,7 +332,7 @@ def measure(notes: Notes, options: argparse.Namespace) -> list[str]:
         benches = []
         for number, kind in enumerate(kinds):
             name = f"{options.name}-{number}"
-            lab = stack.enter_context(own_lab(name, with_cluster=False))
+            lab = stack.enter_context(temporary_lab(name, with_cluster=False))
             if kind is DockerSwarm:
                 without_live_restore(lab)
             one = kind(lab)

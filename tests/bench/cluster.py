@@ -18,13 +18,13 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from tests.bench import node_loss
-from tests.bench.results import OURS, Notes, table
-from tests.bench_lab import own_lab
+from tests.bench.results import OURS, Samples, table
+from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 
-def whole_process(cluster: Cluster, *words: str) -> float:
+def time_command(cluster: Cluster, *words: str) -> float:
     """Return the wall time of a CLI command in seconds, including process startup."""
     env = os.environ | {"SWARMPY_HOST": cluster.socket("m1", "SWARMPY_HOST")}
     started = time.perf_counter()
@@ -32,10 +32,10 @@ def whole_process(cluster: Cluster, *words: str) -> float:
     return time.perf_counter() - started
 
 
-def commands(cluster: Cluster, notes: Notes) -> None:
+def commands(cluster: Cluster, notes: Samples) -> None:
     """Time `node ls` and service creation with a cached image."""
     for _ in range(5):
-        notes.add("node ls, including CLI startup (s)", OURS, whole_process(cluster, "node", "ls"))
+        notes.add("node ls, including CLI startup (s)", OURS, time_command(cluster, "node", "ls"))
     started = time.monotonic()
     cluster.create("five", "--replicas", "5")
     cluster.wait_running("five", 5)
@@ -43,7 +43,7 @@ def commands(cluster: Cluster, notes: Notes) -> None:
     cluster.swarmpy("service", "rm", "five")
 
 
-def failover(cluster: Cluster, notes: Notes) -> None:
+def failover(cluster: Cluster, notes: Samples) -> None:
     """Kill the leader's daemon and time until a write succeeds on another manager."""
     leader = cluster.leader()
     other = next(name for name in cluster.managers if name != leader)
@@ -57,7 +57,7 @@ def failover(cluster: Cluster, notes: Notes) -> None:
     cluster.start(leader, "daemon")
 
 
-def worker_lost(cluster: Cluster, notes: Notes) -> None:
+def worker_lost(cluster: Cluster, notes: Samples) -> None:
     """Kill a worker's host and time until it is down and until its replicas run elsewhere."""
     cluster.create("exodus", "--replicas", "5")
     cluster.wait_running("exodus", 5)
@@ -74,7 +74,7 @@ def worker_lost(cluster: Cluster, notes: Notes) -> None:
     notes.add("worker killed to tasks rescheduled (s)", OURS, time.monotonic() - started)
 
 
-def mesh(cluster: Cluster, notes: Notes) -> None:
+def mesh(cluster: Cluster, notes: Samples) -> None:
     """Time from a task becoming healthy to its first response through another node.
 
     The only task runs on m1, with a health check every 500 ms. Requests arrive at w2 at 50 per second,
@@ -82,7 +82,7 @@ def mesh(cluster: Cluster, notes: Notes) -> None:
     """
     health = ["--health-cmd", "true", "--health-interval", "500ms"]
     words = ["--constraint", "node.hostname==m1", "-p", f"{node_loss.PORT}:80", *health]
-    with node_loss.asking(cluster.lab.name, cluster.lab.node("w2").address, 50, 10) as told:
+    with node_loss.background_requests(cluster.lab.name, cluster.lab.node("w2").address, 50, 10) as told:
         cluster.docker("service", "create", "-d", "--name", "web", *words, WEB_1)
         [task] = cluster.wait_running("web", 1)
         requests = told()
@@ -95,15 +95,15 @@ def mesh(cluster: Cluster, notes: Notes) -> None:
     print("   ", failed[:10], flush=True)
 
 
-def last_failure(cluster: Cluster, notes: Notes) -> None:
+def last_failure(cluster: Cluster, notes: Samples) -> None:
     """Kill a worker's host while m1 receives 200 requests per second. Every node runs a task."""
-    requests, started, _ = node_loss.killed(cluster.lab.name, 200, 12, "w2", "m1")
+    requests, started, _ = node_loss.kill_under_load(cluster.lab.name, 200, 12, "w2", "m1")
     failed = [at - started for at, reason in requests if reason]
     notes.add("machine killed to last failed request (s)", OURS, max(failed, default=0.0))
     notes.add("failed requests in that time, at 200 requests/s", OURS, len(failed))
 
 
-PARTS: dict[str, Callable[[Cluster, Notes], None]] = {
+PARTS: dict[str, Callable[[Cluster, Samples], None]] = {
     "commands": commands,
     "failover": failover,
     "node loss": worker_lost,
@@ -113,10 +113,10 @@ PARTS: dict[str, Callable[[Cluster, Notes], None]] = {
 
 
 @contextmanager
-def fresh_cluster(notes: Notes) -> Iterator[Cluster]:
+def fresh_cluster(notes: Samples) -> Iterator[Cluster]:
     """Create a temporary lab and record its startup time."""
     started = time.monotonic()
-    with own_lab(f"bench-{os.getpid()}") as lab:
+    with temporary_lab(f"bench-{os.getpid()}") as lab:
         notes.add("lab up, 5 nodes Ready (s)", OURS, time.monotonic() - started)
         yield Cluster(lab)
 
@@ -126,9 +126,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.cluster")
     parser.add_argument("--rounds", type=int, default=3, help="Repetitions of each part (%(default)s)")
     parser.add_argument("--only", choices=[*PARTS], action="append", help="Measure only this part")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.cluster", write=options.write) as report:
         with fresh_cluster(notes) as cluster:
             for name in options.only or PARTS:

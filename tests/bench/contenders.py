@@ -22,7 +22,7 @@ from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import wait_until
 
 NANO = 1_000_000_000
-ENOUGH = 180.0
+WAIT_TIMEOUT = 180.0
 
 
 class ApiCallError(Exception):
@@ -121,7 +121,7 @@ class Contender(ABC):
             ]
             return bool(found)
 
-        wait_until(look, ENOUGH, "a leader is elected")
+        wait_until(look, WAIT_TIMEOUT, "a leader is elected")
         return self.lab.node(found[0])
 
     def states(self, asked: Node | None = None) -> dict[str, str]:
@@ -147,7 +147,9 @@ class Contender(ABC):
         """Remove the service and wait until its containers are gone from all Engines."""
         self.ask(self.first, "DELETE", f"/services/{name}")
         wait_until(
-            lambda: not any(containers(self.lab, member, name) for member in self.lab.members), ENOUGH, name
+            lambda: not any(containers(self.lab, member, name) for member in self.lab.members),
+            WAIT_TIMEOUT,
+            name,
         )
 
 
@@ -197,7 +199,7 @@ class DockerSwarm(Contender):
             self.join(node)
         wait_until(
             lambda: list(self.states().values()) == ["ready"] * len(self.lab.members),
-            ENOUGH,
+            WAIT_TIMEOUT,
             "all nodes are ready",
         )
 
@@ -244,7 +246,7 @@ def _live_restore(lab: Lab, node: Node) -> bool:
     return bool(json.loads(said)["LiveRestoreEnabled"])
 
 
-class Watched:
+class EventLog:
     """Container events from the Engines, as (Unix time, event, labels)."""
 
     def __init__(self) -> None:
@@ -264,7 +266,7 @@ class Watched:
             at for at, what, labels in self.seen if what == event and labels.get(label) == service
         )  # fmt: skip
 
-    def wait(self, enough: Callable[[], bool], seconds: float = ENOUGH) -> None:
+    def wait(self, enough: Callable[[], bool], seconds: float = WAIT_TIMEOUT) -> None:
         """Wait until `enough` returns true. Raises TimeoutError."""
         end = time.monotonic() + seconds
         with self._moved:
@@ -275,9 +277,9 @@ class Watched:
 
 
 @contextmanager
-def watching(lab: Lab, asked: list[Node] | None = None) -> Iterator[Watched]:
+def watch_events(lab: Lab, asked: list[Node] | None = None) -> Iterator[EventLog]:
     """Collect the Engines' container events during the block."""
-    watched, streams = Watched(), []
+    watched, streams = EventLog(), []
     for node in asked or lab.members:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         connection.connect(str(nodes.engine_socket(lab, node)))
@@ -295,7 +297,7 @@ def watching(lab: Lab, asked: list[Node] | None = None) -> Iterator[Watched]:
             connection.close()
 
 
-def _listen(connection: socket.socket, watched: Watched) -> None:
+def _listen(connection: socket.socket, watched: EventLog) -> None:
     reply = http.client.HTTPResponse(connection)
     try:
         reply.begin()

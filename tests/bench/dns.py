@@ -32,8 +32,8 @@ import dns.rrset
 
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.model.dataplane import DnsAnswer, DnsQuery
-from tests.bench.results import Notes, table
-from tests.report import Report, flag
+from tests.bench.results import Samples, table
+from tests.report import Report, add_write_option
 
 ADDRESS, PORT = "127.53.53.53", 5399
 UNBOUNDED = DnsLimits(rate=1e9, burst=1e9)
@@ -45,7 +45,7 @@ def addresses(names: int) -> dict[str, DnsAnswer]:
     return {f"service{n}": DnsAnswer(addresses=tasks[n]) for n in range(names)}
 
 
-def ours(names: int, remember: bool) -> None:
+def serve_swarmpy(names: int, remember: bool) -> None:
     """Run swarmpy's DNS server until killed."""
     known = addresses(names)
 
@@ -62,15 +62,15 @@ def ours(names: int, remember: bool) -> None:
     asyncio.run(main())
 
 
-def remembered(names: int) -> None:
-    ours(names, True)
+def serve_cached(names: int) -> None:
+    serve_swarmpy(names, True)
 
 
-def unremembered(names: int) -> None:
-    ours(names, False)
+def serve_uncached(names: int) -> None:
+    serve_swarmpy(names, False)
 
 
-def plain(names: int) -> None:
+def serve_dnspython(names: int) -> None:
     """Run a minimal dnspython server."""
     known = addresses(names)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
@@ -98,7 +98,7 @@ def dnsmasq(directory: str, names: int) -> None:
     os.execvp("dnsmasq", command)
 
 
-def spent(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """Return the CPU seconds used by process `pid`."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -157,9 +157,9 @@ def measure(server: Callable[[int], None], names: int, seconds: float, clients: 
     try:
         ready()
         load = dnsperf if shutil.which("dnsperf") else loop
-        before = spent(process.pid)
+        before = cpu_seconds(process.pid)
         rate = load(names, seconds, clients)
-        return rate, rate * seconds / max(spent(process.pid) - before, 0.001)
+        return rate, rate * seconds / max(cpu_seconds(process.pid) - before, 0.001)
     finally:
         process.kill()
         process.join()
@@ -171,14 +171,14 @@ def main() -> None:
     parser.add_argument("--names", type=int, default=50)
     parser.add_argument("--clients", type=int, default=20)
     parser.add_argument("--rounds", type=int, default=3)
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     servers: dict[str, Callable[[int], None]] = {
-        "swarmpy, cached": remembered,
-        "swarmpy, uncached": unremembered,
-        "minimal dnspython server": plain,
+        "swarmpy, cached": serve_cached,
+        "swarmpy, uncached": serve_uncached,
+        "minimal dnspython server": serve_dnspython,
     }
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.dns", write=options.write) as report, tempfile.TemporaryDirectory() as directory:
         if shutil.which("dnsmasq"):
             servers["dnsmasq (C)"] = functools.partial(dnsmasq, directory)

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from tests.bench.puts import EtcdClient
-from tests.bench.raft_members import ENOUGH, free_ports, stop
+from tests.bench.raft_members import ELECTION_TIMEOUT, free_ports, stop
 
 MEMBERS = 3
 
@@ -66,7 +66,7 @@ class Etcd:
 
     def leader(self) -> int:
         """Return the leader's client port. Raises TimeoutError."""
-        end = time.monotonic() + ENOUGH
+        end = time.monotonic() + ELECTION_TIMEOUT
         while time.monotonic() < end:
             for port in self._ports:
                 request = urllib.request.Request(f"http://127.0.0.1:{port}/v3/maintenance/status", b"{}")

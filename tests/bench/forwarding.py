@@ -26,8 +26,8 @@ from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.model.network_tables import derive_mac
 from swarmpy.ports import Link, Neighbor, VethPort
-from tests.bench.results import OURS, Notes, table
-from tests.report import Report, flag
+from tests.bench.results import OURS, Samples, table
+from tests.report import Report, add_write_option
 
 NET = "bench" + "x" * 20
 LINK = Link(NET, 4096, 1450, "10.231.0.1", 4789, ("10.20.0.1/16",))
@@ -35,7 +35,7 @@ PERMANENT = 0x80
 
 
 @contextlib.contextmanager
-def place() -> Iterator[KernelOverlay]:
+def temporary_overlay() -> Iterator[KernelOverlay]:
     """Yield an overlay in a temporary namespace and directory."""
     name = f"swb{os.getpid()}"
     subprocess.run(["ip", "netns", "add", name], check=True)
@@ -108,7 +108,7 @@ def batch(overlay: KernelOverlay, peers: list[Neighbor]) -> tuple[float, float, 
     return timed(lambda: each("append", "add")), timed(dump), timed(lambda: each("del", "del"))
 
 
-async def plugging(overlay: KernelOverlay) -> tuple[float, float]:
+async def measure_veth(overlay: KernelOverlay) -> tuple[float, float]:
     made: list[float] = []
     gone: list[float] = []
     for number in range(20):
@@ -127,7 +127,7 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--without-objects", action="store_true")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     peers = [Neighbor(derive_mac("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
                        (f"10.20.{number >> 8}.{number & 255}",))
@@ -135,14 +135,14 @@ def main() -> None:
     ways = {OURS: raw, "bridge -batch": batch}
     if not options.without_objects:
         ways["pyroute2"] = objects
-    notes = Notes()
-    with Report("tests.bench.forwarding", write=options.write) as report, place() as overlay:
+    notes = Samples()
+    with Report("tests.bench.forwarding", write=options.write) as report, temporary_overlay() as overlay:
         asyncio.run(overlay.ensure(LINK))
         for _ in range(options.rounds):
             for name, way in ways.items():
                 for what, value in zip(("added", "listed", "removed"), way(overlay, peers), strict=True):
                     notes.add(f"{options.peers:,} peers {what} (ms)", name, value)
-        made, gone = asyncio.run(plugging(overlay))
+        made, gone = asyncio.run(measure_veth(overlay))
         notes.add("container attached (ms)", OURS, made)
         notes.add("container detached (ms)", OURS, gone)
         report.add(*table(notes.figures))

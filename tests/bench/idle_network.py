@@ -28,29 +28,29 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.network_tables import IngressNode, NetworkTable, PublishedPort
 from swarmpy.ports import NetworkPorts, VethPort
-from tests.agent.stubs import StubState, fabric_worker
+from tests.agent.stubs import StubState, make_reconciler
 from tests.bench.adoption import (
     LOCAL,
     MTU,
     NETWORK,
     NODE,
     Machine,
-    Still,
+    NoopPorts,
     address,
-    in_a_lab,
     mac,
-    table_of,
-    told,
+    make_table,
+    make_updates,
+    run_in_lab,
 )
-from tests.bench.results import OURS, Notes, table
+from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 KEY = b"k" * 32
 INGRESS = "ingress"
 
 
-def second(one: str) -> str:
+def ingress_address(one: str) -> str:
     """Return the ingress address that corresponds to overlay address `one`."""
     return one.replace("10.60.", "10.61.")
 
@@ -61,9 +61,9 @@ def underlay(number: int) -> str:
 
 def ingress_of(endpoints: int, peers: int) -> NetworkTable:
     """Return the table of the ingress network, with all containers attached."""
-    base = table_of(endpoints, 1)
+    base = make_table(endpoints, 1)
     moved = (
-        msgspec.structs.replace(endpoint, addresses=(second(endpoint.addresses[0]),))
+        msgspec.structs.replace(endpoint, addresses=(ingress_address(endpoint.addresses[0]),))
         for endpoint in base.endpoints
     )
     nodes = tuple(IngressNode(id=f"n{number + 1}", number=number + 1, vtep=underlay(number), mac=f"02:00:00:01:00:{number:02x}",
@@ -75,13 +75,13 @@ def ingress_of(endpoints: int, peers: int) -> NetworkTable:
     )  # fmt: skip
 
 
-async def contain(machine: Machine, number: int) -> None:
+async def add_container(machine: Machine, number: int) -> None:
     """Create a container's network namespace on both networks, without a process."""
     space, ends = machine.lab.space(f"c{number}"), []
     name = Lab.name(space)
     for link, network, own in (
         ("eth0", NETWORK, address(number)),
-        ("eth1", INGRESS, second(address(number))),
+        ("eth1", INGRESS, ingress_address(address(number))),
     ):
         ends.append(f"t{number:05}{link}")
         free = await machine.overlay.add_veth(VethPort(ends[-1], network, mac(number), MTU))
@@ -91,7 +91,7 @@ async def contain(machine: Machine, number: int) -> None:
     machine.sandboxes[f"t{number:05}"] = Sandbox(space, tuple(ends))
 
 
-def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMonitor:
+def peer_monitor(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMonitor:
     """Return a peer monitor that probes from namespace `home`."""
     probing = PeerMonitor(
         UdpProber(home), SystemEntropy(), lambda: underlay(number), lambda: tables, lambda _lost: None
@@ -100,11 +100,11 @@ def questions(home: str, number: int, tables: dict[str, NetworkTable]) -> PeerMo
     return probing
 
 
-def others(homes: list[str], tables: dict[str, NetworkTable]) -> None:
+def run_peers(homes: list[str], tables: dict[str, NetworkTable]) -> None:
     """Run the peers' monitors until the process is terminated."""
 
     async def work() -> None:
-        await asyncio.gather(*(questions(home, one, tables).run() for one, home in enumerate(homes, 1)))
+        await asyncio.gather(*(peer_monitor(home, one, tables).run() for one, home in enumerate(homes, 1)))
 
     uvloop.run(work())
 
@@ -122,25 +122,28 @@ async def cost(seconds: float, *work: Coroutine[Any, Any, None]) -> float:
     return spent / seconds * 100
 
 
-async def measured(machine: Machine, homes: list[str], options: argparse.Namespace) -> dict[str, list[float]]:
-    tables = {NETWORK: table_of(options.endpoints, 5), INGRESS: ingress_of(options.endpoints, options.peers)}
-    still = Still()
+async def measure(machine: Machine, homes: list[str], options: argparse.Namespace) -> dict[str, list[float]]:
+    tables = {
+        NETWORK: make_table(options.endpoints, 5),
+        INGRESS: ingress_of(options.endpoints, options.peers),
+    }
+    still = NoopPorts()
     ports = NetworkPorts(
         overlay=machine.overlay, sandboxes=still, balancer=NftBalancer(), firewall=NftFirewall(machine.home), ipsec=still,
         mesh=NftMesh(machine.overlay.namespace, machine.home), dns=still, driver=still, prober=still, path_prober=still,
     )  # fmt: skip
-    agent = fabric_worker(NODE, LOCAL, ports, machine.disk, StubState(lambda: machine.sandboxes))
+    agent = make_reconciler(NODE, LOCAL, ports, machine.disk, StubState(lambda: machine.sandboxes))
     for seq, one in enumerate(tables.values(), 1):
-        agent.update_tables(msgspec.structs.replace(told(one, seq), full=False))
+        agent.update_tables(msgspec.structs.replace(make_updates(one, seq), full=False))
         await agent.ensure_network(one.id)
     for number in range(options.endpoints):
-        await contain(machine, number)
-    peers = multiprocessing.get_context("spawn").Process(target=others, args=(homes, tables), daemon=True)
+        await add_container(machine, number)
+    peers = multiprocessing.get_context("spawn").Process(target=run_peers, args=(homes, tables), daemon=True)
     peers.start()
     try:
         found = {
             "process alone": await cost(options.seconds),
-            "peer probes": await cost(options.seconds, questions(machine.home, 0, tables).run()),
+            "peer probes": await cost(options.seconds, peer_monitor(machine.home, 0, tables).run()),
             "network reconciler": await cost(options.seconds, agent.run()),
         }
         if len(agent._ready_sandboxes) != options.endpoints or agent.problems:
@@ -160,7 +163,7 @@ async def bench(lab: Lab, directory: Path, options: argparse.Namespace) -> dict[
     for number, home in enumerate(homes):
         lab.plug(home, "eth0", "under", f"{underlay(number)}/24")
     try:
-        return await measured(machine, homes[1:], options)
+        return await measure(machine, homes[1:], options)
     finally:
         await machine.close()
 
@@ -172,11 +175,11 @@ def main() -> None:
     parser.add_argument("--endpoints", type=int, default=13)
     parser.add_argument("--peers", type=int, default=4)
     parser.add_argument("--seconds", type=float, default=20.0)
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.idle_network", write=options.write) as report:
-        figures = in_a_lab(lambda lab, directory: bench(lab, directory, options))
+        figures = run_in_lab(lambda lab, directory: bench(lab, directory, options))
         for name, (value,) in figures.items():
             notes.add(name, OURS, value)
         report.add(*table(notes.figures))

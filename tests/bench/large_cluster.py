@@ -18,21 +18,21 @@ from pathlib import Path
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node
 from swarmpy.state.changes import Put
-from tests.bench.raft_members import NAMES, Ours
-from tests.bench.raft_state import write_world
-from tests.bench.results import OURS, Notes, table
-from tests.bench.scheduler import START, world_of
-from tests.report import Report, flag
+from tests.bench.raft_members import NAMES, RaftCluster
+from tests.bench.raft_state import write_state
+from tests.bench.results import OURS, Samples, table
+from tests.bench.scheduler import START, make_state
+from tests.report import Report, add_write_option
 
 DRAINED = '{"Role":"manager","Availability":"drain"}'
 
 
 def measure(directory: Path, options: argparse.Namespace) -> dict[str, float]:
     """Measure one new cluster."""
-    base = world_of(options.nodes, 0, 0, plain=True)
+    base = make_state(options.nodes, 0, 0, plain=True)
     managers = [Put(Node(id=name, role=Role.MANAGER, spec=DRAINED)) for name in NAMES]
-    write_world(directory / "world", base.with_changes(managers, base.version + 1, START))
-    with Ours(directory / "ours", "tests.bench.raft_store") as ours:
+    write_state(directory / "world", base.with_changes(managers, base.version + 1, START))
+    with RaftCluster(directory / "ours", "tests.bench.raft_store") as ours:
         ours.ask(ours.leading(), "fill", path=str(directory / "world"))
         print(f"  {options.nodes:,} nodes committed; restarting the Raft members as managers", flush=True)
         for name in NAMES:
@@ -56,9 +56,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--report", action="store_true")
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.large_cluster", write=options.write) as report:
         for _ in range(options.rounds):
             directory = Path(tempfile.mkdtemp(prefix="swarmpy-large-", dir=options.folder))

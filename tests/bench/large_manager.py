@@ -29,8 +29,8 @@ from tests.bench.raft_members import NAMES, Child
 from tests.bench.raft_store import Stalls
 from tests.bench.scheduler import service
 
-BEAT = m.to_body(m.Heartbeat(seq=0))
-BEATS = 50
+HEARTBEAT = m.to_body(m.Heartbeat(seq=0))
+HEARTBEAT_BATCHES = 50
 """Heartbeat batches per second."""
 
 
@@ -47,7 +47,7 @@ class ManagerChild(Child):
         self.told: set[str] = set()
         """IDs of the tasks sent to their nodes."""
         self.greeted: set[str] = set()
-        self.ends: list[End] = []
+        self.ends: list[StubChannel] = []
         self._beside: list[asyncio.Task[None]] = []
 
     async def run(self) -> None:
@@ -111,7 +111,7 @@ class ManagerChild(Child):
         """Keep a session open, reconnecting when it ends. The leader rejects some sessions during a burst."""
         hello = m.to_body(m.Hello(node_id=node.id, description=node.description))
         while True:
-            await self.manager._dispatcher.serve(End(node.id, self, report), hello)
+            await self.manager._dispatcher.serve(StubChannel(node.id, self, report), hello)
             await asyncio.sleep(1)
 
     async def _beat(self) -> None:
@@ -122,15 +122,15 @@ class ManagerChild(Child):
         """
         begun, said = time.monotonic(), 0
         while True:
-            await asyncio.sleep(1 / BEATS)
-            due = int((time.monotonic() - begun) * BEATS)
-            for part in range(max(said, due - BEATS), due):  # at most one heartbeat per agent
-                for end in self.ends[part % BEATS :: BEATS]:
-                    end.say(BEAT)
+            await asyncio.sleep(1 / HEARTBEAT_BATCHES)
+            due = int((time.monotonic() - begun) * HEARTBEAT_BATCHES)
+            for part in range(max(said, due - HEARTBEAT_BATCHES), due):  # at most one heartbeat per agent
+                for end in self.ends[part % HEARTBEAT_BATCHES :: HEARTBEAT_BATCHES]:
+                    end.say(HEARTBEAT)
             said = due
 
 
-class End:
+class StubChannel:
     """Stub agent channel in the leader's process. It uses minimal CPU so that the results reflect the
     leader.
     """

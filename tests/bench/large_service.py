@@ -26,15 +26,15 @@ from swarmpy.plan import reconcile
 from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.snapshot import apply
 from tests.bench.results import number
-from tests.bench.scheduler import START, service, world_of
-from tests.report import Report, flag
+from tests.bench.scheduler import START, make_state, service
+from tests.report import Report, add_write_option
 
 
 class Leader:
     """A planner and its cluster state."""
 
     def __init__(self, nodes: int, replicas: int) -> None:
-        self.state, self.now = world_of(nodes, 0, 0, plain=True), START
+        self.state, self.now = make_state(nodes, 0, 0, plain=True), START
         self.planner = reconcile.Planner()
         self.size = replicas
 
@@ -158,7 +158,7 @@ class Leader:
         return self.rest(self.agents)
 
 
-STORY = (
+EVENTS = (
     ("created", Leader.created), ("one status update", Leader.one_report), ("one task failed", Leader.one_failure),
     ("one node down", Leader.node_down), ("a label changed", Leader.relabelled),
     ("first plan of a new leader", Leader.new_leader), ("unschedulable tasks added", Leader.grown_beyond),
@@ -174,7 +174,7 @@ def main() -> None:
     )
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--sizes", type=int, nargs="+", default=[1000, 10_000, 100_000])
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     with Report("tests.bench.large_service", write=options.write) as report:
         columns = [measure(options.nodes, size) for size in options.sizes]
@@ -184,7 +184,7 @@ def main() -> None:
             + " |"
         ]
         lines.append("|---" * (len(options.sizes) + 1) + "|")
-        for row, (name, _) in enumerate(STORY):
+        for row, (name, _) in enumerate(EVENTS):
             cells = (f"{number(column[row][0])} ({column[row][1]})" for column in columns)
             lines.append(f"| {name} | " + " | ".join(cells) + " |")
         report.add(*lines)
@@ -194,7 +194,7 @@ def measure(nodes: int, size: int) -> list[tuple[float, int]]:
     """Run all events for one service size."""
     print(f"  service with {size:,} tasks", flush=True)
     leader, column = Leader(nodes, size), []
-    for _, happens in STORY:
+    for _, happens in EVENTS:
         column.append(happens(leader))
         leader.agents()
         leader.rest()

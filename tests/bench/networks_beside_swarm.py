@@ -17,8 +17,8 @@ from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT, Node
 from swarmpy.lab.processes import timeout_scale, wait_until
-from tests.bench.contenders import ENOUGH, Contender, containers, watching
-from tests.bench.results import Notes
+from tests.bench.contenders import WAIT_TIMEOUT, Contender, containers, watch_events
+from tests.bench.results import Samples
 
 PORT = 8080
 REQUESTS = 400
@@ -26,7 +26,7 @@ SERVICES = 20
 NETWORK = "bench"
 SERVE = "mkdir -p /w && echo version=$V host=$(hostname) >/w/index.html && exec httpd -f -p 80 -h /w"
 """Serves a static file, so a request costs the server one fork."""
-ASK = """
+CLIENT_SCRIPT = """
 import sys, time, urllib.request
 url, seconds = sys.argv[1], float(sys.argv[2])
 while True:
@@ -64,7 +64,7 @@ def network(one: Contender) -> Iterator[None]:
         one.ask(one.first, "DELETE", f"/networks/{NETWORK}")
 
 
-def mesh(one: Contender, notes: Notes) -> None:
+def mesh(one: Contender, notes: Samples) -> None:
     """Time a published service from creation to the first response from the last node, then measure it under
     load.
     """
@@ -72,7 +72,7 @@ def mesh(one: Contender, notes: Notes) -> None:
     with network(one):
         started = time.monotonic()
         one.create("web", 3, **_spec("web", 3, 1, published=True))
-        _in(
+        _run_on_node(
             one,
             CLIENT,
             [],
@@ -80,7 +80,7 @@ def mesh(one: Contender, notes: Notes) -> None:
             str(60 * timeout_scale()),
             sys.executable,
             "-c",
-            ASK,
+            CLIENT_SCRIPT,
             f"http://{far.address}:{PORT}/",
             str(5 * timeout_scale()),
         )
@@ -89,7 +89,7 @@ def mesh(one: Contender, notes: Notes) -> None:
             one.name,
             time.monotonic() - started,
         )
-        wait_until(lambda: _running(one, "web") == 3, ENOUGH, "all tasks are running")
+        wait_until(lambda: _running(one, "web") == 3, WAIT_TIMEOUT, "all tasks are running")
         told = _load(one, CLIENT, [], f"{far.address}:{PORT}")
         notes.add("routing mesh: new connections/s", one.name, told["sent"] / told["seconds"])
         notes.add("routing mesh: failed requests", one.name, told["failed"])
@@ -108,7 +108,7 @@ def _update_under_load(one: Contender, far: Node) -> float:
     ])  # fmt: skip
     pipe = subprocess.PIPE
     with (
-        watching(one.lab) as watched,
+        watch_events(one.lab) as watched,
         subprocess.Popen(line, stdin=pipe, stdout=pipe, text=True, env=nodes.environment()) as load,
     ):
         assert load.stdin is not None
@@ -123,10 +123,10 @@ def _update_under_load(one: Contender, far: Node) -> float:
     return 100.0 * float(told["failed"]) / float(told["sent"])
 
 
-def many(one: Contender, notes: Notes) -> None:
+def many(one: Contender, notes: Samples) -> None:
     """Create two-task services on one network and time until the last task starts."""
     with network(one):
-        with watching(one.lab) as watched:
+        with watch_events(one.lab) as watched:
             started = time.time()
             for number in range(SERVICES):
                 one.create(f"many-{number}", 2, **_spec("", 2, 1, published=False))
@@ -137,7 +137,9 @@ def many(one: Contender, notes: Notes) -> None:
             one.ask(one.first, "DELETE", f"/services/many-{number}")
         for number in range(SERVICES):
             wait_until(
-                lambda number=number: not _any(one, f"many-{number}"), ENOUGH, "the containers are removed"
+                lambda number=number: not _any(one, f"many-{number}"),
+                WAIT_TIMEOUT,
+                "the containers are removed",
             )
 
 
@@ -166,7 +168,7 @@ def _namespace(one: Contender, node: Node, service: str) -> list[str]:
 
 
 def _load(one: Contender, node: str, inside: list[str], target: str) -> dict[str, float]:
-    done = _in(
+    done = _run_on_node(
         one, node, inside, sys.executable, "-m", "swarmpy.lab.load", "--requests", str(REQUESTS), "--rate", "0",
         "--timeout", str(5 * timeout_scale()), target,
     )  # fmt: skip
@@ -174,10 +176,10 @@ def _load(one: Contender, node: str, inside: list[str], target: str) -> dict[str
     return told
 
 
-def _in(one: Contender, node: str, inside: list[str], *command: str) -> str:
-    done = labs.run_on_node(one.lab, node, [*inside, *command], timeout=ENOUGH)
+def _run_on_node(one: Contender, node: str, inside: list[str], *command: str) -> str:
+    done = labs.run_on_node(one.lab, node, [*inside, *command], timeout=WAIT_TIMEOUT)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
 
-CASES: dict[str, Callable[[Contender, Notes], None]] = {"mesh": mesh, "many-services": many}
+CASES: dict[str, Callable[[Contender, Samples], None]] = {"mesh": mesh, "many-services": many}

@@ -48,7 +48,7 @@ def program() -> Path:
     return Path(found)
 
 
-def bring(cluster: Cluster) -> None:
+def install_images(cluster: Cluster) -> None:
     """Load NGINX_1 and NGINX_2 into the lab's registry and every Engine. Raises SystemExit without nginx."""
     server = program()
     first, *others = [*cluster.managers, *cluster.workers]

@@ -23,7 +23,7 @@ from pathlib import Path
 from swarmpy.lab import lab as labs
 from swarmpy.lab import layout
 
-SERVICE, PORT, PATIENCE = "node-loss", 18080, 1.0
+SERVICE, PORT, REQUEST_TIMEOUT = "node-loss", 18080, 1.0
 Requests = list[tuple[float, str]]
 """Start time and error ("" on success) of each request."""
 
@@ -40,7 +40,7 @@ def swarmpy(*words: str) -> str:
 async def request(address: str) -> str:
     """Send one request on a new connection. Return "" on a timely response, else the failure reason."""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(REQUEST_TIMEOUT):
             reader, writer = await asyncio.open_connection(address, PORT)
             writer.write(b"GET / HTTP/1.0\r\n\r\n")
             answered = (await reader.readline()).startswith(b"HTTP/1.")
@@ -52,7 +52,7 @@ async def request(address: str) -> str:
         return type(error).__name__
 
 
-async def ask(address: str, rate: float, seconds: float) -> list[tuple[float, str]]:
+async def send_requests(address: str, rate: float, seconds: float) -> list[tuple[float, str]]:
     """Return (start time, error) for each request. The parent process waits for the first output line."""
     begun: list[tuple[float, asyncio.Task[str]]] = []
     start = time.monotonic()
@@ -66,11 +66,13 @@ async def ask(address: str, rate: float, seconds: float) -> list[tuple[float, st
 
 def client(address: str, rate: float, seconds: float) -> None:
     """Run the load generator inside c1."""
-    print(json.dumps(asyncio.run(ask(address, rate, seconds))))
+    print(json.dumps(asyncio.run(send_requests(address, rate, seconds))))
 
 
 @contextmanager
-def asking(name: str, address: str, rate: float, seconds: float) -> Iterator[Callable[[], Requests]]:
+def background_requests(
+    name: str, address: str, rate: float, seconds: float
+) -> Iterator[Callable[[], Requests]]:
     """Start sending requests from client c1. Yield a function that waits for them and returns the results."""
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", name, "c1", "--", sys.executable, __file__,
                "--client", address, "--rate", str(rate), "--seconds", str(seconds), name]  # fmt: skip
@@ -86,7 +88,7 @@ def address_of(name: str, node: str) -> str:
     return exports["NODE_ADDR"].strip("'\"")
 
 
-def killed(
+def kill_under_load(
     name: str, rate: float, seconds: float, victim: str, through: str
 ) -> tuple[Requests, float, float]:
     """Kill and later restart `victim` under load. Return (requests, kill start time, kill end time)."""
@@ -95,7 +97,7 @@ def killed(
         *manager, "create", "--name", SERVICE, "--mode", "global", "-p", f"{PORT}:80", "registry:5000/web:1"
     )
     try:
-        with asking(name, address_of(name, through), rate, seconds) as told:
+        with background_requests(name, address_of(name, through), rate, seconds) as told:
             time.sleep(seconds / 3)
             lab = layout.load(name)
             started = time.time()
@@ -108,7 +110,7 @@ def killed(
 
 
 def measure(name: str, rate: float, seconds: float, victim: str, through: str, path: str | None) -> None:
-    found, started, over = killed(name, rate, seconds, victim, through)
+    found, started, over = kill_under_load(name, rate, seconds, victim, through)
     print(f"{len(found)} requests at {rate:g}/s through {through}; {victim} killed at "
           f"{time.strftime('%H:%M:%S', time.localtime(started))}{f'{started % 1:.2f}'[1:]} (the command took {over - started:.2f} s)")  # fmt: skip
     failed = Counter((int(4 * (at - started)), cause) for at, cause in found if cause)

@@ -70,7 +70,7 @@ class Client(asyncio.Protocol):
         raise NotImplementedError
 
 
-class DoorClient(Client):
+class ProposalClient(Client):
     """Client for the write endpoint in raft_members.py.
 
     A request is a length, ID, key and value. A response is the ID and a status, 0 if committed and applied.
@@ -96,9 +96,9 @@ class DoorClient(Client):
 
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _AWAY, _WINDOW = 0, 1, 3, 4, 6, 7, 8
+_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
-_ROOM = 1 << 30
+_WINDOW_SIZE = 1 << 30
 
 
 def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
@@ -129,8 +129,8 @@ class EtcdClient(Client):
 
     def connection_made(self, transport) -> None:
         super().connection_made(transport)
-        settings = struct.pack(">HI", 4, _ROOM)  # SETTINGS_INITIAL_WINDOW_SIZE
-        room = struct.pack(">I", _ROOM)
+        settings = struct.pack(">HI", 4, _WINDOW_SIZE)  # SETTINGS_INITIAL_WINDOW_SIZE
+        room = struct.pack(">I", _WINDOW_SIZE)
         self._out += (_PREFACE, _frame(_SETTINGS, 0, 0, settings), _frame(_WINDOW, 0, 0, room))
         self.flush()
 
@@ -164,7 +164,7 @@ class EtcdClient(Client):
         if kind == _DATA:
             self._said.add(stream)
             self._taken += len(payload)
-            if self._taken > _ROOM // 2:
+            if self._taken > _WINDOW_SIZE // 2:
                 self._out.append(_frame(_WINDOW, 0, 0, struct.pack(">I", self._taken)))
                 self._taken = 0
         elif kind == _WINDOW and stream == 0:
@@ -172,7 +172,7 @@ class EtcdClient(Client):
             self._send()
         elif kind in (_SETTINGS, _PING) and not flags & _ACK:
             self._out.append(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
-        elif kind in (_RESET, _AWAY):
+        elif kind in (_RESET, _GOAWAY):
             self.fail("etcd reset the stream or closed the connection")
         if kind in (_DATA, _HEADERS) and flags & _END_STREAM:
             if stream not in self._said:

@@ -22,15 +22,15 @@ from pathlib import Path
 
 from tests.bench import etcd
 from tests.bench.puts import Load, drive
-from tests.bench.raft_members import Ours
-from tests.bench.results import Notes, table
-from tests.report import Report, flag
+from tests.bench.raft_members import RaftCluster
+from tests.bench.results import Samples, table
+from tests.report import Report, add_write_option
 
-RATE, HALF, MOST = "writes/s", "p50 (ms)", "p99 (ms)"
+RATE, P50, P99 = "writes/s", "p50 (ms)", "p99 (ms)"
 CELLS = [(size, outstanding) for size in (256, 4096) for outstanding in (1, 64, 512)]
 
 
-def disk_of(directory: Path) -> tuple[float, float]:
+def disk_latency(directory: Path) -> tuple[float, float]:
     """Return the (p50, p99) seconds for a 4 KB append and fdatasync."""
     took = []
     with (directory / "probe").open("wb", buffering=0) as file:
@@ -43,11 +43,11 @@ def disk_of(directory: Path) -> tuple[float, float]:
     return took[100], took[198]
 
 
-def measure(notes: Notes, directory: Path, rounds: int, seconds: float) -> None:
+def measure(notes: Samples, directory: Path, rounds: int, seconds: float) -> None:
     """Measure every write size and concurrency for `rounds` rounds."""
-    with Ours(directory / "ours") as ours, etcd.Etcd(directory / "etcd") as theirs:
+    with RaftCluster(directory / "ours") as ours, etcd.Etcd(directory / "etcd") as theirs:
         for number in range(rounds):
-            p50, p99 = disk_of(directory)
+            p50, p99 = disk_latency(directory)
             print(f"round {number + 1}; disk baseline: p50 {p50 * 1000:.2f} ms, p99 {p99 * 1000:.2f} ms")
             for size, outstanding in CELLS:
                 what = f"{'256 B' if size == 256 else '4 KB'}, {outstanding} in flight"
@@ -56,8 +56,8 @@ def measure(notes: Notes, directory: Path, rounds: int, seconds: float) -> None:
                         drive(contender.client, contender.leader(), size, outstanding, seconds)
                     )
                     notes.add(f"{what}: {RATE}", contender.name, load.rate)
-                    notes.add(f"{what}: {HALF}", contender.name, load.p50 * 1000)
-                    notes.add(f"{what}: {MOST}", contender.name, load.p99 * 1000)
+                    notes.add(f"{what}: {P50}", contender.name, load.p50 * 1000)
+                    notes.add(f"{what}: {P99}", contender.name, load.p99 * 1000)
                     notes.add(f"{what}: client CPU (µs/write)", contender.name, load.client)
 
 
@@ -68,10 +68,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5.0, help="Duration of each load run (%(default)s)")
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     etcd.require()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.raft", write=options.write) as report:
         directory = Path(tempfile.mkdtemp(prefix="swarmpy-raft-", dir=options.folder))
         try:
@@ -83,8 +83,8 @@ def main() -> None:
             "Raft write throughput and latency with three members",
             notes.figures,
             RATE,
-            HALF,
-            MOST,
+            P50,
+            P99,
         )
         report.add(*table(notes.figures, etcd.Etcd.name))
 

@@ -33,10 +33,10 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.encryption import KEY_FILE, DataKeys
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 from swarmpy.ports import RaftError, RaftMember, SnapshotData, StateMachine
-from tests.bench.puts import DoorClient
+from tests.bench.puts import ProposalClient
 
 NAMES = ("m0", "m1", "m2")
-ENOUGH = 60.0
+ELECTION_TIMEOUT = 60.0
 
 
 def free_ports(count: int) -> list[int]:
@@ -63,17 +63,17 @@ def stop(running: list[subprocess.Popen[bytes]]) -> None:
 # ------------------------------------------------------------ parent process
 
 
-class Ours:
+class RaftCluster:
     """Context manager for a cluster in `folder`. Each member is a process running `module`."""
 
-    name, client = "swarmpy", DoorClient
+    name, client = "swarmpy", ProposalClient
 
     def __init__(self, folder: Path, module: str = "tests.bench.raft_members") -> None:
         self._directory, self.module = folder, module
         self._members: dict[str, subprocess.Popen[bytes]] = {}
         self._doors: dict[str, int] = {}
 
-    def __enter__(self) -> Ours:
+    def __enter__(self) -> RaftCluster:
         self._directory.mkdir()
         authority = CertificateAuthority.create(time.time_ns())
         wires, doors = free_ports(len(NAMES)), free_ports(len(NAMES))
@@ -116,7 +116,7 @@ class Ours:
 
     def leading(self) -> str:
         """Return the leader's name. Raises TimeoutError."""
-        end = time.monotonic() + ENOUGH
+        end = time.monotonic() + ELECTION_TIMEOUT
         while time.monotonic() < end:
             for name in self._members:
                 if self.ask(name, "status")["role"] == "leader":
@@ -132,7 +132,7 @@ class Ours:
 # ------------------------------------------------------------ member process
 
 
-class Keys:
+class KeyValueStore:
     """Key-value state machine, like etcd's but without revision history."""
 
     def __init__(self) -> None:
@@ -156,7 +156,7 @@ class Keys:
         return take
 
 
-class Door(asyncio.Protocol):
+class ProposalServer(asyncio.Protocol):
     """Write endpoint. Proposes each write in its own task, as the manager's callers do."""
 
     def __init__(self, log: RaftLog) -> None:
@@ -224,7 +224,7 @@ class Child:
         await self.transport.start(self.address)
         self.begun = time.monotonic()
         await self.part.start()
-        await loop.create_server(lambda: Door(self.log), "127.0.0.1", self.door)
+        await loop.create_server(lambda: ProposalServer(self.log), "127.0.0.1", self.door)
         lines = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
         answering = asyncio.create_task(self._answer(lines))
@@ -249,7 +249,7 @@ class Child:
 
 def main() -> None:
     directory, name = sys.argv[1:]
-    uvloop.run(Child(Path(directory), name, Keys()).run())
+    uvloop.run(Child(Path(directory), name, KeyValueStore()).run())
 
 
 if __name__ == "__main__":

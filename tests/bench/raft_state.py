@@ -23,16 +23,16 @@ from swarmpy.model import codec
 from swarmpy.plan import reconcile
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.snapshot import ClusterState, apply
-from tests.bench.raft_members import NAMES, Ours
-from tests.bench.results import OURS, Notes, table
-from tests.bench.scheduler import START, world_of
-from tests.report import Report, flag
+from tests.bench.raft_members import NAMES, RaftCluster
+from tests.bench.results import OURS, Samples, table
+from tests.bench.scheduler import START, make_state
+from tests.report import Report, add_write_option
 
 GROUP = 1000
 Row = tuple[str, float]
 
 
-def write_world(path: Path, base: ClusterState) -> None:
+def write_state(path: Path, base: ClusterState) -> None:
     """Write the batches that a leader would commit to build `base` and create its tasks."""
     objects = [base.cluster, *base.nodes, *base.services]
     state, planner = ClusterState(), reconcile.Planner()
@@ -55,7 +55,7 @@ def write_world(path: Path, base: ClusterState) -> None:
             commit(take_fitting(decided, MAX_ENTRY_BYTES, min_count=1))
 
 
-def snapshot(ours: Ours, leader: str) -> list[Row]:
+def snapshot(ours: RaftCluster, leader: str) -> list[Row]:
     """Measure an automatic snapshot on the leader under write load."""
     ours.ask(leader, "begin_writing")
     found = ours.ask(leader, "snapshot")
@@ -64,7 +64,7 @@ def snapshot(ours: Ours, leader: str) -> list[Row]:
     return [(what, found["seconds"]), *stalls(what, found), (f"{what}: max write latency", max(took))]
 
 
-def begins(ours: Ours, what: str, leader: str, name: str) -> list[Row]:
+def measure_catch_up(ours: RaftCluster, what: str, leader: str, name: str) -> list[Row]:
     """Start member `name` and measure its catch-up under write load."""
     ours.ask(leader, "stall")
     ours.ask(leader, "begin_writing")
@@ -83,8 +83,8 @@ def stalls(what: str, found: dict[str, float]) -> list[Row]:
 
 def measure(directory: Path, nodes: int, tasks: int) -> list[Row]:
     """Run all cases in sequence."""
-    write_world(directory / "world", world_of(nodes, tasks // GROUP, GROUP, plain=False))
-    with Ours(directory / "ours", "tests.bench.raft_store") as ours:
+    write_state(directory / "world", make_state(nodes, tasks // GROUP, GROUP, plain=False))
+    with RaftCluster(directory / "ours", "tests.bench.raft_store") as ours:
         leader = ours.leading()
         away, other = (name for name in NAMES if name != leader)
         ours.end(away)
@@ -93,15 +93,15 @@ def measure(directory: Path, nodes: int, tasks: int) -> list[Row]:
             f"  {filled['tasks']:,} tasks in {filled['bytes'] / 1e6:.0f} MB of log, in {filled['seconds']:.1f} s"
         )
         rows = stalls("initial load", ours.ask(leader, "stall"))
-        rows += begins(ours, "empty follower catches up from the log", leader, away)
+        rows += measure_catch_up(ours, "empty follower catches up from the log", leader, away)
         ours.end(other)
-        rows += begins(ours, "restart from the log", leader, other)
+        rows += measure_catch_up(ours, "restart from the log", leader, other)
         ours.end(away)
         rows += snapshot(ours, leader)
         rows += snapshot(ours, leader)  # compacts the log beyond the stopped member's last entry
-        rows += begins(ours, "lagging follower installs a snapshot", leader, away)
+        rows += measure_catch_up(ours, "lagging follower installs a snapshot", leader, away)
         ours.end(other)
-        rows += begins(ours, "restart from a snapshot", leader, other)
+        rows += measure_catch_up(ours, "restart from a snapshot", leader, other)
         return rows
 
 
@@ -113,9 +113,9 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.raft_state", write=options.write) as report:
         for _ in range(options.rounds):
             directory = Path(tempfile.mkdtemp(prefix="swarmpy-state-", dir=options.folder))

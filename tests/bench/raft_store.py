@@ -23,11 +23,11 @@ from swarmpy.model.objects import Task
 from swarmpy.state.changes import Batch, Put
 from tests.bench.raft_members import Child
 
-PULSE = 0.005
+SAMPLE_INTERVAL = 0.005
 """Sampling interval for event loop stalls, in seconds."""
-SOON = 0.05
+WRITE_INTERVAL = 0.05
 """Interval between small writes, in seconds."""
-LARGE = 1000
+LARGE_BATCH = 1000
 """Tasks changed by a large write, matching a manager's largest batch."""
 
 
@@ -52,8 +52,8 @@ class Stalls:
     async def watch(self) -> None:
         while True:
             before, used = time.monotonic(), time.process_time()
-            await asyncio.sleep(PULSE)
-            stall = time.monotonic() - before - PULSE
+            await asyncio.sleep(SAMPLE_INTERVAL)
+            stall = time.monotonic() - before - SAMPLE_INTERVAL
             self.longest = max(self.longest, stall)
             self.busiest = max(self.busiest, min(stall, time.process_time() - used))
 
@@ -64,7 +64,7 @@ class Stalls:
         return found
 
 
-class WorldChild(Child):
+class StoreChild(Child):
     """A Raft member with a cluster store. Method do_X handles command X. Times are in seconds."""
 
     def __init__(self, folder: Path, name: str) -> None:
@@ -130,7 +130,7 @@ class WorldChild(Child):
         took = []
         while not self._enough.is_set():
             took.append(await self._change(1))
-            await asyncio.sleep(SOON)
+            await asyncio.sleep(WRITE_INTERVAL)
         return took
 
     async def do_end_writing(self) -> list[float]:
@@ -143,11 +143,11 @@ class WorldChild(Child):
         """Commit large changes until a snapshot starts, then time it until it is stored."""
         log, before = self.driver.core.log, self.driver.core.log.snapshot_index
         while not self.driver._snapshotting and log.snapshot_index == before:
-            await self._change(LARGE)
+            await self._change(LARGE_BATCH)
         start = time.monotonic()
         self.stalls.take()
         while log.snapshot_index == before:
-            await asyncio.sleep(PULSE)
+            await asyncio.sleep(SAMPLE_INTERVAL)
         took = time.monotonic() - start
         return {"seconds": took, **self.stalls.take()}
 
@@ -160,7 +160,7 @@ class WorldChild(Child):
 
 def main() -> None:
     directory, name = sys.argv[1:]
-    uvloop.run(WorldChild(Path(directory), name).run())
+    uvloop.run(StoreChild(Path(directory), name).run())
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ Figures = dict[str, dict[str, list[float]]]
 """Samples by label, in the form "CASE: METRIC (UNIT)", then by implementation."""
 
 
-class Notes:
+class Samples:
     """Collects benchmark samples."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ def table(figures: Figures, beside: str = "") -> list[str]:
     return lines
 
 
-def turned(figures: Figures) -> Figures:
+def pivot(figures: Figures) -> Figures:
     """Pivot swarmpy's figures into one row per case and one column per metric."""
     found: Figures = {}
     for name, by in figures.items():

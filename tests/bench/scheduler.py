@@ -35,23 +35,23 @@ from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.snapshot import ClusterState, apply
 from swarmpy.state.table import changed_ids
-from tests.bench.results import OURS, Notes, table, turned
-from tests.report import Report, flag
+from tests.bench.results import OURS, Samples, pivot, table
+from tests.report import Report, add_write_option
 
-THEIRS = "SwarmKit"
+SWARMKIT = "SwarmKit"
 PROGRAM = Path(__file__).resolve().parents[2] / "build/swarmkit"
 RATE, WORK = "tasks placed/s", "tasks placed per CPU second"
 ONE, LOST = "adding a service of 3 tasks (ms)", "half of the nodes down"
-ALONE = 10_000
+MAX_SINGLE_TASK_SERVICES = 10_000
 """Maximum number of single-task services. Each is a separate decision, slow for both schedulers on a large
 cluster.
 """
-THEIR_NODES, THEIR_TASKS = 1000, 100_000
+SWARMKIT_NODES, SWARMKIT_TASKS = 1000, 100_000
 """Size of SwarmKit's own benchmark with ungrouped tasks."""
 START = 1_700_000_000 * 10**9
 
 
-def world_of(nodes: int, services: int, group: int, *, plain: bool) -> ClusterState:
+def make_state(nodes: int, services: int, group: int, *, plain: bool) -> ClusterState:
     """Return a cluster state with ready nodes and services that have no tasks yet."""
     made = [Put(Cluster(id="c", spec='{"Name":"default"}'))]
     for number in range(nodes):
@@ -74,7 +74,9 @@ def service(number: int, replicas: int, *, plain: bool) -> Service:
     )
 
 
-def turn(planner, state: ClusterState, now: int) -> tuple[ClusterState, dict[str, float], int | None]:
+def run_iteration(
+    planner, state: ClusterState, now: int
+) -> tuple[ClusterState, dict[str, float], int | None]:
     """Run one leader iteration: plan, encode, apply. Return the new state, timings in seconds and the next
     wake time.
     """
@@ -91,13 +93,13 @@ def turn(planner, state: ClusterState, now: int) -> tuple[ClusterState, dict[str
     spent["apply"] = time.process_time() - start
     assert accepted
     start = time.process_time()
-    spent["heard"] = heard(state, after)
+    spent["heard"] = count_assigned(state, after)
     spent["watch"] = time.process_time() - start
     spent["MB"] = len(data) / 1e6
     return after, spent, decided.wake_at
 
 
-def heard(before: ClusterState, after: ClusterState) -> int:
+def count_assigned(before: ClusterState, after: ClusterState) -> int:
     """Count the newly assigned tasks, as a store watcher would."""
     old, new = before.tasks.rows, after.tasks.rows
     changed = [(old.get(key), new.get(key)) for key in changed_ids(before.tasks, after.tasks)]
@@ -106,7 +108,7 @@ def heard(before: ClusterState, after: ClusterState) -> int:
     )
 
 
-def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
+def measure(notes: Samples, nodes: int, options: argparse.Namespace) -> None:
     """Measure initial placement, changes to a full cluster, a backlog and single-task services."""
     tasks = nodes * options.each
     size = f"{nodes:,} nodes with {options.each} tasks each"
@@ -115,17 +117,17 @@ def measure(notes: Notes, nodes: int, options: argparse.Namespace) -> None:
         state = state.with_changes(
             [Put(service(10**6 + state.version, 3, plain=True))], state.version + 1, START
         )
-        state, spent, _ = turn(planner.plan, state, START + state.version)
+        state, spent, _ = run_iteration(planner.plan, state, START + state.version)
         notes.add(f"{size}: {ONE}", OURS, 1000 * (spent["plan"] + spent["encode"] + spent["apply"]))
     lose_half(notes, size, state, planner)
     size = f"{nodes:,} nodes, {tasks:,} pending tasks"
     fill(notes, size, nodes, tasks, options.group, plain=options.plain, pending=True)
-    alone = min(tasks, ALONE)
+    alone = min(tasks, MAX_SINGLE_TASK_SERVICES)
     fill(notes, f"{nodes:,} nodes, {alone:,} single-task services", nodes, alone, 1, plain=options.plain)
 
 
 def fill(
-    notes: Notes, size: str, nodes: int, tasks: int, group: int, *, plain: bool, pending: bool = False
+    notes: Samples, size: str, nodes: int, tasks: int, group: int, *, plain: bool, pending: bool = False
 ) -> tuple[ClusterState, reconcile.Planner]:
     """Place all tasks in an empty cluster with both schedulers. Return the resulting state and the planner.
 
@@ -136,18 +138,18 @@ def fill(
         words = f"-nodes {nodes} -tasks {tasks} -group {group} -plain={plain}".split()
         done = subprocess.run([PROGRAM, *words], check=True, stdout=subprocess.PIPE)
         took = json.loads(done.stdout)
-        notes.add(f"{size}: {RATE}", THEIRS, tasks / took["seconds"])
-        notes.add(f"{size}: {WORK}", THEIRS, tasks / took["processor"])
-    state = world_of(nodes, tasks // group, group, plain=plain)
+        notes.add(f"{size}: {RATE}", SWARMKIT, tasks / took["seconds"])
+        notes.add(f"{size}: {WORK}", SWARMKIT, tasks / took["processor"])
+    state = make_state(nodes, tasks // group, group, plain=plain)
     planner = reconcile.Planner()
     for _ in planner.prepare(state):
         pass
     if pending:
-        state = held_up(state, planner)
+        state = make_backlog(state, planner)
     spent, longest, turns, wake = {}, 0.0, 0, START
     clock, processor = time.perf_counter(), time.process_time()
     while wake == START:  # plan in batches, as the leader does
-        state, part, wake = turn(planner.plan, state, START)
+        state, part, wake = run_iteration(planner.plan, state, START)
         spent = {what: spent.get(what, 0.0) + value for what, value in part.items()}
         longest, turns = max(longest, part["plan"] + part["encode"] + part["apply"]), turns + 1
     clock, processor = time.perf_counter() - clock, time.process_time() - processor
@@ -160,27 +162,27 @@ def fill(
     return state, planner
 
 
-def held_up(state: ClusterState, planner: reconcile.Planner) -> ClusterState:
+def make_backlog(state: ClusterState, planner: reconcile.Planner) -> ClusterState:
     """Return a state with a task backlog: pause all nodes, create the tasks, then reactivate the nodes."""
     nodes = list(state.nodes)
     paused = [Put(replace(node, spec='{"Availability":"pause"}')) for node in nodes]
     state, wake = state.with_changes(paused, state.version + 1, START), START
     while wake == START:
-        state, _, wake = turn(planner.plan, state, START)
+        state, _, wake = run_iteration(planner.plan, state, START)
     return state.with_changes(map(Put, nodes), state.version + 1, START)
 
 
-def lose_half(notes: Notes, size: str, state: ClusterState, planner: reconcile.Planner) -> None:
+def lose_half(notes: Samples, size: str, state: ClusterState, planner: reconcile.Planner) -> None:
     """Mark every second node down and measure rescheduling."""
     down = NodeStatus(state=NodeState.DOWN, since=START)
     lost = [Put(replace(node, status=down)) for node in list(state.nodes)[::2]]
     there = {put.item.id for put in lost}
     count = sum(task.node_id in there for task in state.tasks.rows.values())
-    state, portions = state.with_changes(lost, state.version + 1, START), Portions(planner)
+    state, portions = state.with_changes(lost, state.version + 1, START), TimedPlanner(planner)
     now = wake = START + 10**9
     start = time.process_time()
     while wake == now:
-        state, _, wake = turn(portions.plan, state, now)
+        state, _, wake = run_iteration(portions.plan, state, now)
     spent = time.process_time() - start
     wanted = [task for task in state.tasks.rows.values() if task.desired == TaskState.RUNNING]
     assert not any(task.node_id in there for task in wanted), "tasks remain on down nodes"
@@ -188,7 +190,7 @@ def lose_half(notes: Notes, size: str, state: ClusterState, planner: reconcile.P
     notes.add(f"{size}, {LOST}: longest planning step (ms)", OURS, 1000 * portions.longest)
 
 
-class Portions:
+class TimedPlanner:
     """Planner wrapper that records the longest planning step."""
 
     def __init__(self, planner: reconcile.Planner) -> None:
@@ -215,9 +217,9 @@ def main() -> None:
     parser.add_argument("--group", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--plain", action="store_true")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.scheduler", write=options.write) as report:
         if not PROGRAM.exists():
             report.add(
@@ -226,10 +228,18 @@ def main() -> None:
         for _ in range(options.rounds):
             for nodes in options.nodes:
                 measure(notes, nodes, options)
-            if max(options.nodes) >= THEIR_NODES:
-                size = f"{THEIR_NODES:,} nodes, {THEIR_TASKS:,} unconstrained single-task services"
-                fill(notes, size, THEIR_NODES, THEIR_TASKS, 1, plain=True)
-                fill(notes, f"{size}, tasks pending", THEIR_NODES, THEIR_TASKS, 1, plain=True, pending=True)
+            if max(options.nodes) >= SWARMKIT_NODES:
+                size = f"{SWARMKIT_NODES:,} nodes, {SWARMKIT_TASKS:,} unconstrained single-task services"
+                fill(notes, size, SWARMKIT_NODES, SWARMKIT_TASKS, 1, plain=True)
+                fill(
+                    notes,
+                    f"{size}, tasks pending",
+                    SWARMKIT_NODES,
+                    SWARMKIT_TASKS,
+                    1,
+                    plain=True,
+                    pending=True,
+                )
         rates = {what: by for what, by in notes.figures.items() if what.endswith((RATE, WORK))}
         large = {what: by for what, by in notes.figures.items() if "each: " in what}
         report.chart(
@@ -240,8 +250,8 @@ def main() -> None:
             ONE,
             lines=True,
         )
-        report.add(*table(rates, beside=THEIRS if PROGRAM.exists() else ""))
-        report.add(*table(turned({what: by for what, by in notes.figures.items() if what not in rates})))
+        report.add(*table(rates, beside=SWARMKIT if PROGRAM.exists() else ""))
+        report.add(*table(pivot({what: by for what, by in notes.figures.items() if what not in rates})))
 
 
 if __name__ == "__main__":

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from swarmpy.lab.processes import wait_until
 from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live_restore
-from tests.bench.results import Notes, table
-from tests.bench_lab import own_lab
-from tests.report import Report, flag
+from tests.bench.results import Samples, table
+from tests.bench_lab import temporary_lab
+from tests.report import Report, add_write_option
 
 
 def write_stack(path: Path, image: str, services: int, mark: str) -> None:
@@ -25,7 +25,7 @@ def write_stack(path: Path, image: str, services: int, mark: str) -> None:
     path.write_text("services:\n" + "".join(lines))
 
 
-def measure(contender: Contender, services: int, notes: Notes) -> None:
+def measure(contender: Contender, services: int, notes: Samples) -> None:
     node, path = contender.first, contender.lab.folder / "compose.yaml"
     cli = ["docker"] if isinstance(contender, DockerSwarm) else [sys.executable, "-m", "swarmpy"]
     cli += ["-H", f"unix://{contender.socket(node)}", "stack"]
@@ -61,11 +61,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.stacks", description=__doc__.splitlines()[0])
     parser.add_argument("--services", type=int, default=50)
     parser.add_argument("--rounds", type=int, default=3)
-    flag(parser)
-    options, notes = parser.parse_args(), Notes()
+    add_write_option(parser)
+    options, notes = parser.parse_args(), Samples()
     with Report("tests.bench.stacks", write=options.write) as report:
         for kind in (Swarmpy, DockerSwarm):
-            with own_lab("stacks", managers=1, workers=2, with_cluster=False) as lab:
+            with temporary_lab("stacks", managers=1, workers=2, with_cluster=False) as lab:
                 without_live_restore(lab)
                 contender = kind(lab)
                 contender.form()

@@ -42,7 +42,7 @@ from pathlib import Path
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.ports import MeshPort, Neighbor, Return, SandboxTable, VethPort
-from tests.bench.balancer import pin, table_of
+from tests.bench.balancer import make_table, pin
 from tests.bench.results import OURS, Figures, number
 from tests.contracts.netlab import Lab, ip
 from tests.contracts.test_mesh_overlay import (
@@ -53,16 +53,16 @@ from tests.contracts.test_mesh_overlay import (
     OUTSIDE,
     OUTSIDE6,
     Node,
-    begin,
+    set_up,
 )
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 VIP = "10.60.0.2"
 CLIENTS = {"client": ("10.60.0.21", "02:00:00:00:01:21"), "plain": ("10.60.0.22", "02:00:00:00:01:22")}
 PORT, PUBLISHED = 90, 8090
-CHUNK, ASKED, ANSWERED = bytes(1 << 18), bytes(100), bytes(1000)
+CHUNK, REQUEST_BODY, RESPONSE_BODY = bytes(1 << 18), bytes(100), bytes(1000)
 STREAM, REQUESTS, ONE = b"s", b"r", b"o"
-CUT = struct.pack("ii", 1, 0)
+LINGER_RESET = struct.pack("ii", 1, 0)
 
 
 # ------------------------------------------------------------------ the server
@@ -85,35 +85,35 @@ def serve(port: int) -> None:
 
 def _served(connection: socket.socket, kind: bytes) -> None:
     with connection, contextlib.suppress(OSError):
-        room = bytearray(1 << 20 if kind == STREAM else len(ASKED))
+        room = bytearray(1 << 20 if kind == STREAM else len(REQUEST_BODY))
         if kind == STREAM:
             received = 0
             while count := connection.recv_into(room):
                 received += count
             connection.send(received.to_bytes(8))
-        while kind != STREAM and connection.recv_into(room, len(ASKED), socket.MSG_WAITALL):
-            connection.send(ANSWERED)
+        while kind != STREAM and connection.recv_into(room, len(REQUEST_BODY), socket.MSG_WAITALL):
+            connection.send(RESPONSE_BODY)
 
 
 # ------------------------------------------------------------------ the client
 
 
-def begun(address: str, port: int, kind: bytes) -> socket.socket:
+def connect(address: str, port: int, kind: bytes) -> socket.socket:
     made = socket.create_connection((address, port), timeout=10)
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     made.send(kind)
     return made
 
 
-def ask(connection: socket.socket) -> None:
-    connection.send(ASKED)
-    answer = connection.recv(len(ANSWERED), socket.MSG_WAITALL)
-    assert len(answer) == len(ANSWERED)
+def round_trip(connection: socket.socket) -> None:
+    connection.send(REQUEST_BODY)
+    answer = connection.recv(len(RESPONSE_BODY), socket.MSG_WAITALL)
+    assert len(answer) == len(RESPONSE_BODY)
 
 
 def stream(address: str, port: int, options: argparse.Namespace) -> float:
     """Return single-stream throughput in GB/s."""
-    with begun(address, port, STREAM) as connection:
+    with connect(address, port, STREAM) as connection:
         started = time.perf_counter()
         while time.perf_counter() - started < options.seconds:
             connection.sendall(CHUNK)
@@ -121,33 +121,33 @@ def stream(address: str, port: int, options: argparse.Namespace) -> float:
         return int.from_bytes(connection.recv(8, socket.MSG_WAITALL)) / (time.perf_counter() - started) / 1e9
 
 
-def kept(address: str, port: int, options: argparse.Namespace) -> float:
+def keep_alive_latency(address: str, port: int, options: argparse.Namespace) -> float:
     """Return the median keep-alive round-trip time in µs."""
     found = []
-    with begun(address, port, REQUESTS) as connection:
+    with connect(address, port, REQUESTS) as connection:
         for _ in range(options.requests):
             started = time.perf_counter()
-            ask(connection)
+            round_trip(connection)
             found.append(time.perf_counter() - started)
     return statistics.median(found) * 1e6
 
 
-def opened(address: str, port: int, options: argparse.Namespace) -> float:
+def new_connection_latency(address: str, port: int, options: argparse.Namespace) -> float:
     """Return the median time in µs for a request on a new connection."""
     found = []
     for _ in range(options.requests // 4):
         started = time.perf_counter()
-        with begun(address, port, ONE) as connection:
-            ask(connection)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, CUT)
+        with connect(address, port, ONE) as connection:
+            round_trip(connection)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
         found.append(time.perf_counter() - started)
     return statistics.median(found) * 1e6
 
 
 MEASURES: dict[str, Callable[[str, int, argparse.Namespace], float]] = {
     "single stream (GB/s)": stream,
-    "keep-alive request (µs)": kept,
-    "new connection (µs)": opened,
+    "keep-alive request (µs)": keep_alive_latency,
+    "new connection (µs)": new_connection_latency,
 }
 
 
@@ -155,7 +155,7 @@ MEASURES: dict[str, Callable[[str, int, argparse.Namespace], float]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class NetworkPath:
     """A path from a namespace to an address. `beside` names its baseline path."""
 
     space: str
@@ -164,18 +164,18 @@ class Way:
     beside: str
 
 
-async def build(lab: Lab, directory: Path, services: int) -> dict[str, Way]:
+async def build(lab: Lab, directory: Path, services: int) -> dict[str, NetworkPath]:
     lab.bridge("under")
     lab.outside = lab.space("outside")
     lab.plug(lab.outside, "eth0", "under", f"{OUTSIDE}/24", f"{OUTSIDE6}/64")
     lab.nodes = [Node(lab, number, directory / str(number)) for number in (1, 2)]
     first, second = lab.nodes
-    backend = await begin(lab)
+    backend = await set_up(lab)
     client, plain = [await container(lab, first, name, *about) for name, about in CLIENTS.items()]
     stations = [Neighbor(mac, first.address, (address,)) for address, mac in CLIENTS.values()]
     await second.overlay.update_neighbors(NETWORK, stations, [])
-    many = replace(table_of(services, 10), services=(replace(table_of(0, 1).services[0], vip=VIP, backends=(BACKEND,)),
-                                                  *table_of(services, 10).services[1:]))  # fmt: skip
+    many = replace(make_table(services, 10), services=(replace(make_table(0, 1).services[0], vip=VIP, backends=(BACKEND,)),
+                                                  *make_table(services, 10).services[1:]))  # fmt: skip
     balancer = NftBalancer()
     await balancer.apply(client, many, None)
     returns = tuple(Return(number, node.mac, node.own, node.own6) for number, node in enumerate(lab.nodes, 1))
@@ -185,12 +185,12 @@ async def build(lab: Lab, directory: Path, services: int) -> dict[str, Way]:
         await node.mesh.apply(replace(node.table, ports=ports, hosts=(("tcp", PUBLISHED, ""),)), None)
     direct = "direct over VXLAN"
     return {
-        "veth between the nodes": Way(first.space, second.address, PORT, "veth between the nodes"),
-        direct: Way(plain, BACKEND, PORT, direct),
-        "direct over VXLAN, swarmpy rules": Way(client, BACKEND, PORT, direct),
-        "VIP over VXLAN": Way(client, VIP, PORT, direct),
-        "mesh via the backend's node": Way(lab.outside, second.address, PUBLISHED, direct),
-        "mesh via the other node and VXLAN": Way(lab.outside, first.address, PUBLISHED, direct),
+        "veth between the nodes": NetworkPath(first.space, second.address, PORT, "veth between the nodes"),
+        direct: NetworkPath(plain, BACKEND, PORT, direct),
+        "direct over VXLAN, swarmpy rules": NetworkPath(client, BACKEND, PORT, direct),
+        "VIP over VXLAN": NetworkPath(client, VIP, PORT, direct),
+        "mesh via the backend's node": NetworkPath(lab.outside, second.address, PUBLISHED, direct),
+        "mesh via the other node and VXLAN": NetworkPath(lab.outside, first.address, PUBLISHED, direct),
     }
 
 
@@ -204,7 +204,7 @@ async def container(lab: Lab, node: Node, name: str, address: str, mac: str) -> 
     return space
 
 
-async def unbuild(lab: Lab) -> None:
+async def teardown(lab: Lab) -> None:
     for node in getattr(lab, "nodes", ()):
         await node.mesh.clear()
         await node.overlay.clear()
@@ -233,7 +233,7 @@ def server(space: str):
             process.stdin.close()
 
 
-def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
+def measure_paths(ways: dict[str, NetworkPath], options: argparse.Namespace) -> Figures:
     """Return one sample per round for each path and metric."""
     found: Figures = {f"{name}: {what}": {OURS: []} for name in ways for what in MEASURES}
     for turn in range(options.rounds + 1):
@@ -247,7 +247,7 @@ def measured(ways: dict[str, Way], options: argparse.Namespace) -> Figures:
     return found
 
 
-def table(ways: dict[str, Way], figures: Figures) -> list[str]:
+def table(ways: dict[str, NetworkPath], figures: Figures) -> list[str]:
     """Return a table of medians and of median per-round ratios to the baseline path."""
     lines = ["| | " + " | ratio | ".join(MEASURES) + " | ratio |", "|---" * (1 + 2 * len(MEASURES)) + "|"]
     for name, way in ways.items():
@@ -270,7 +270,7 @@ def main() -> None:
     parser.add_argument("--services", type=int, default=1000)
     parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
     parser.add_argument("--serve", type=int, default=0, help=argparse.SUPPRESS)
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     if options.serve:
         serve(options.serve)
@@ -284,9 +284,9 @@ def main() -> None:
             ways = asyncio.run(build(lab, Path(directory), options.services))
             backend = next(space for space in lab.spaces if space.endswith("backend"))
             with server(backend), server(lab.nodes[1].space):
-                figures = measured(ways, options)
+                figures = measure_paths(ways, options)
         finally:
-            asyncio.run(unbuild(lab))
+            asyncio.run(teardown(lab))
             lab.close()
         title = "Throughput and latency through a VIP and the routing mesh, compared with direct traffic"
         report.chart("throughput", title, figures, *MEASURES)

@@ -12,21 +12,21 @@ import argparse
 from collections.abc import Callable
 
 from tests.bench.cluster import fresh_cluster
-from tests.bench.nginx import NGINX_1, NGINX_2, STOP_SIGNAL, bring, program
-from tests.bench.results import Notes, table
+from tests.bench.nginx import NGINX_1, NGINX_2, STOP_SIGNAL, install_images, program
+from tests.bench.results import Samples, table
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.traffic import traffic, wait_for_response
-from tests.report import Report, flag
+from tests.report import Report, add_write_option
 
 PORT = 8080
 
 
 def load_case(
     name: str, act: Callable[[Cluster], None], nodes: tuple[str, ...], *, keep: bool = False
-) -> Callable[[Cluster, Notes, int], None]:
+) -> Callable[[Cluster, Samples, int], None]:
     """Return a case that repeats `act` under load until enough requests have been sent."""
 
-    def run(cluster: Cluster, notes: Notes, requests: int) -> None:
+    def run(cluster: Cluster, notes: Samples, requests: int) -> None:
         words = ["-p", f"{PORT}:80", "--replicas", "4", "--update-parallelism", "2"]
         words += ["--stop-signal", STOP_SIGNAL]
         cluster.docker("service", "create", "-d", "--name", "web", *words, NGINX_1)
@@ -93,13 +93,13 @@ def _daemons(cluster: Cluster) -> None:
     )
 
 
-EVERYONE = ("m1", "w1", "w2")
+TARGET_NODES = ("m1", "w1", "w2")
 CASES: dict[str, tuple[Callable[[Cluster], None], tuple[str, ...]]] = {
-    "update stop-first": (_update("stop-first"), EVERYONE),
-    "update start-first": (_update("start-first"), EVERYONE),
-    "scale": (_scale, EVERYONE),
-    "drain": (_drain, EVERYONE),
-    "daemons killed": (_daemons, EVERYONE),
+    "update stop-first": (_update("stop-first"), TARGET_NODES),
+    "update start-first": (_update("start-first"), TARGET_NODES),
+    "scale": (_scale, TARGET_NODES),
+    "drain": (_drain, TARGET_NODES),
+    "daemons killed": (_daemons, TARGET_NODES),
 }
 LOADS = {name: load_case(name, *case) for name, case in CASES.items()} | {
     f"{name}, kept connections": load_case(f"{name}, kept connections", *case, keep=True)
@@ -112,13 +112,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.under_load")
     parser.add_argument("--requests", type=int, default=20_000, help="Requests per case (%(default)s)")
     parser.add_argument("--only", choices=[*LOADS], action="append", help="Measure only this case")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     program()
-    notes = Notes()
+    notes = Samples()
     with Report("tests.bench.under_load", write=options.write) as report:
-        with fresh_cluster(Notes()) as cluster:
-            bring(cluster)
+        with fresh_cluster(Samples()) as cluster:
+            install_images(cluster)
             for name in options.only or LOADS:
                 LOADS[name](cluster, notes, options.requests)
                 cluster.reset()

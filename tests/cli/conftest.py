@@ -17,7 +17,7 @@ from tests.plugins.prerequisites import require
 ROOT = Path(__file__).resolve().parents[2]
 
 
-class Done:
+class CommandResult:
     """A command's exit code and output."""
 
     def __init__(self, code: int, out: str, err: str) -> None:
@@ -26,7 +26,7 @@ class Done:
         self.err = err
 
 
-Run = Callable[..., Done]
+Run = Callable[..., CommandResult]
 
 
 @pytest.fixture
@@ -51,12 +51,12 @@ def env(daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 def swarmpy(env: dict[str, str], capfd: pytest.CaptureFixture[str]) -> Run:
     """Run a swarmpy command in this process."""
 
-    def run(*words: str) -> Done:
+    def run(*words: str) -> CommandResult:
         capfd.readouterr()
         code = main(list(words))
         sys.stdout.flush()
         out, err = capfd.readouterr()
-        return Done(code, out, err)
+        return CommandResult(code, out, err)
 
     return run
 
@@ -66,11 +66,11 @@ def docker(env: dict[str, str]) -> Run:
     """Run the real docker CLI, the reference for requests and output."""
     require("docker_cli")
 
-    def run(*words: str) -> Done:
+    def run(*words: str) -> CommandResult:
         done = subprocess.run(
             ["docker", *words], env=env, capture_output=True, text=True, check=False, timeout=30
         )
-        return Done(done.returncode, done.stdout, done.stderr)
+        return CommandResult(done.returncode, done.stdout, done.stderr)
 
     return run
 

@@ -18,7 +18,7 @@ INACTIVE = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" '
     "to connect this node to swarm and try again."
 )
-STAMP = "2026-01-02T03:04:05.123456789Z"
+TIMESTAMP = "2026-01-02T03:04:05.123456789Z"
 
 
 def network(network_id: str, name: str, **more: Any) -> dict[str, Any]:
@@ -26,7 +26,7 @@ def network(network_id: str, name: str, **more: Any) -> dict[str, Any]:
     found: dict[str, Any] = {
         "Name": name,
         "Id": network_id,
-        "Created": STAMP,
+        "Created": TIMESTAMP,
         "Scope": "swarm",
         "Driver": "overlay",
         "EnableIPv4": True,
@@ -45,7 +45,7 @@ def network(network_id: str, name: str, **more: Any) -> dict[str, Any]:
     return {**found, **more}
 
 
-class Refused(Exception):
+class FakeApiError(Exception):
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
@@ -55,8 +55,8 @@ def node(node_id: str, hostname: str, role: str, state: str = "ready") -> dict[s
     found: dict[str, Any] = {
         "ID": node_id,
         "Version": {"Index": 7},
-        "CreatedAt": STAMP,
-        "UpdatedAt": STAMP,
+        "CreatedAt": TIMESTAMP,
+        "UpdatedAt": TIMESTAMP,
         "Spec": {"Labels": {}, "Role": role, "Availability": "active"},
         "Description": {
             "Hostname": hostname,
@@ -117,18 +117,18 @@ class Cluster:
         found = [item for item in self.services.values() if item["ID"].startswith(reference)]
         if len(found) == 1:
             return found[0]
-        raise Refused(404, f"service {reference} not found")
+        raise FakeApiError(404, f"service {reference} not found")
 
     def create(self, spec: dict[str, Any]) -> dict[str, Any]:
         spec.setdefault("Name", "")
         if any(service["Spec"]["Name"].lower() == spec["Name"].lower() for service in self.services.values()):
-            raise Refused(409, "rpc error: code = AlreadyExists desc = name conflicts with an existing object: "
+            raise FakeApiError(409, "rpc error: code = AlreadyExists desc = name conflicts with an existing object: "
                                f"service {spec['Name']} already exists")  # fmt: skip
         index = self.next()
         service_id = f"s{index:024d}"
         spec["Name"] = spec["Name"] or f"generated_{index}"
         self.services[service_id] = {
-            "ID": service_id, "Version": {"Index": index}, "CreatedAt": STAMP, "UpdatedAt": STAMP,
+            "ID": service_id, "Version": {"Index": index}, "CreatedAt": TIMESTAMP, "UpdatedAt": TIMESTAMP,
             "Spec": spec, "Endpoint": {"Spec": {}, "Ports": (spec.get("EndpointSpec") or {}).get("Ports") or []},
         }  # fmt: skip
         self.reconcile(service_id)
@@ -137,10 +137,10 @@ class Cluster:
     def update(self, service_id: str, spec: dict[str, Any], query: dict[str, str]) -> dict[str, Any]:
         service = self.service(service_id)
         if query.get("version") != str(service["Version"]["Index"]):
-            raise Refused(500, "rpc error: code = Unknown desc = update out of sequence")
+            raise FakeApiError(500, "rpc error: code = Unknown desc = update out of sequence")
         if query.get("rollback") == "previous":
             if "PreviousSpec" not in service:
-                raise Refused(
+                raise FakeApiError(
                     400, "rpc error: code = FailedPrecondition desc = service does not have a previous spec"
                 )
             spec = service["PreviousSpec"]
@@ -175,9 +175,9 @@ class Cluster:
         index = self.next()
         task = {
             "ID": f"t{index:024d}", "Version": {"Index": index}, "CreatedAt": f"2026-01-02T03:04:05.{index:09d}Z",
-            "UpdatedAt": STAMP, "Spec": copy.deepcopy(service["Spec"]["TaskTemplate"]),
+            "UpdatedAt": TIMESTAMP, "Spec": copy.deepcopy(service["Spec"]["TaskTemplate"]),
             "ServiceID": service["ID"], "Slot": slot, "NodeID": node_id, "DesiredState": "running",
-            "Status": {"Timestamp": STAMP, "State": "new", "PortStatus": {}},
+            "Status": {"Timestamp": TIMESTAMP, "State": "new", "PortStatus": {}},
         }  # fmt: skip
         task.update(more)
         self.tasks[task["ID"]] = task
@@ -205,7 +205,7 @@ class Cluster:
         for item in self.networks.values():
             if reference in (item["Id"], item["Name"]):
                 return item
-        raise Refused(404, f"network {reference} not found")
+        raise FakeApiError(404, f"network {reference} not found")
 
     def remove_network(self, reference: str) -> None:
         found = self.network(reference)
@@ -214,7 +214,7 @@ class Cluster:
                 item["Target"] == found["Id"]
                 for item in service["Spec"]["TaskTemplate"].get("Networks") or []
             ):
-                raise Refused(400, f"rpc error: code = FailedPrecondition desc = network {found['Id']} is in use by "
+                raise FakeApiError(400, f"rpc error: code = FailedPrecondition desc = network {found['Id']} is in use by "
                                    f"service {service['ID']}")  # fmt: skip
         del self.networks[found["Id"]]
 
@@ -224,7 +224,7 @@ class Cluster:
         for item in self.nodes.values():
             if reference in (item["ID"], item["Description"]["Hostname"]):
                 return item
-        raise Refused(404, f"node {reference} not found")
+        raise FakeApiError(404, f"node {reference} not found")
 
     def info(self) -> dict[str, Any]:
         if not self.active:
@@ -246,7 +246,7 @@ class Cluster:
         }
 
 
-def matching(items: list[dict[str, Any]], query: dict[str, str]) -> list[dict[str, Any]]:
+def apply_filters(items: list[dict[str, Any]], query: dict[str, str]) -> list[dict[str, Any]]:
     wanted = json.loads(query.get("filters") or "{}")
     for key, table in wanted.items():
         values = list(table)
@@ -262,5 +262,5 @@ def matching(items: list[dict[str, Any]], query: dict[str, str]) -> list[dict[st
         elif key == "desired-state":
             items = [item for item in items if item["DesiredState"] in values]
         elif key not in ("_up-to-date", "role", "mode", "label"):
-            raise Refused(400, f"invalid filter '{key}'")
+            raise FakeApiError(400, f"invalid filter '{key}'")
     return items

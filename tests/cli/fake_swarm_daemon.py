@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from tests.cli.fake_cluster import DIGEST, INACTIVE, NODE_M, NODE_W, Cluster, Refused, matching
+from tests.cli.fake_cluster import DIGEST, INACTIVE, NODE_M, NODE_W, Cluster, FakeApiError, apply_filters
 
 __all__ = ["DIGEST", "NODE_M", "NODE_W", "FakeDaemon"]
 
@@ -47,7 +47,7 @@ class Handler(BaseHTTPRequestHandler):
                                      "headers": dict(self.headers)})  # fmt: skip
             try:
                 status, answer = self.route(cluster, path, query, body)
-            except Refused as refused:
+            except FakeApiError as refused:
                 status, answer = refused.status, {"message": str(refused)}
         if isinstance(answer, list) and answer and isinstance(answer[0], bytes):
             return self.send_pieces(answer)
@@ -85,22 +85,22 @@ class Handler(BaseHTTPRequestHandler):
             return 200, cluster.info()
         if path == "/swarm/init":
             if cluster.active:
-                raise Refused(503, "This node is already part of a swarm.")
+                raise FakeApiError(503, "This node is already part of a swarm.")
             cluster.active = True
             return 200, NODE_M
         if path == "/swarm/join":
             if body["JoinToken"] != cluster.tokens["Worker"]:
-                raise Refused(400, "rpc error: code = InvalidArgument desc = A valid join token is necessary to join "
+                raise FakeApiError(400, "rpc error: code = InvalidArgument desc = A valid join token is necessary to join "
                                    "this cluster")  # fmt: skip
             cluster.active = cluster.role_after_join == "manager"
             return 200, None
         if path.startswith("/distribution/"):
             name = path[len("/distribution/") : -len("/json")]
             if name not in cluster.registry:
-                raise Refused(404, f"manifest for {name} not found")
+                raise FakeApiError(404, f"manifest for {name} not found")
             return 200, cluster.registry[name]
         if not cluster.active:
-            raise Refused(503, INACTIVE)
+            raise FakeApiError(503, INACTIVE)
         for prefix, serve in (("/swarm", self.serve_swarm), ("/nodes", self.serve_nodes),
                               ("/services", self.serve_services), ("/tasks", self.serve_tasks),
                               ("/networks", self.serve_networks)):  # fmt: skip
@@ -108,7 +108,7 @@ class Handler(BaseHTTPRequestHandler):
                 return serve(cluster, path[len(prefix) :].strip("/"), query, body)
         if path == "/swarmpy/v1/address-pools":
             if "bad" in body["Add"]:
-                raise Refused(400, "rpc error: code = InvalidArgument desc = invalid address pool 'bad'")
+                raise FakeApiError(400, "rpc error: code = InvalidArgument desc = invalid address pool 'bad'")
             cluster.pools += body["Add"]
             cluster.next()
             return 200, None
@@ -116,19 +116,19 @@ class Handler(BaseHTTPRequestHandler):
             return 200, self.server.explanation
         if path == "/swarmpy/v1/net/doctor":
             return 200, self.server.examination
-        raise Refused(404, "page not found")
+        raise FakeApiError(404, "page not found")
 
     def serve_swarm(self, cluster: Cluster, rest: str, query: dict[str, str], body: Any) -> tuple[int, Any]:
         if rest == "leave":
             if query.get("force") not in ("1", "true"):
-                raise Refused(
+                raise FakeApiError(
                     503, "You are attempting to leave the swarm on a node that is participating as a manager."
                 )
             cluster.active = False
             return 200, None
         if rest == "update":
             if query["version"] != str(cluster.index):
-                raise Refused(500, "rpc error: code = Unknown desc = update out of sequence")
+                raise FakeApiError(500, "rpc error: code = Unknown desc = update out of sequence")
             cluster.swarm_spec = body
             for role in ("Worker", "Manager"):
                 if query.get(f"rotate{role}Token") == "true":
@@ -141,17 +141,17 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve_nodes(self, cluster: Cluster, rest: str, query: dict[str, str], body: Any) -> tuple[int, Any]:
         if not rest:
-            return 200, matching(list(cluster.nodes.values()), query)
+            return 200, apply_filters(list(cluster.nodes.values()), query)
         found = cluster.node(rest.split("/", maxsplit=1)[0])
         if self.command == "DELETE":
             if found["Status"]["State"] == "ready" and not query.get("force"):
-                raise Refused(400, f"rpc error: code = FailedPrecondition desc = node {found['ID']} is not down and "
+                raise FakeApiError(400, f"rpc error: code = FailedPrecondition desc = node {found['ID']} is not down and "
                                    "can't be removed")  # fmt: skip
             del cluster.nodes[found["ID"]]
             return 200, None
         if rest.endswith("/update"):
             if query["version"] != str(found["Version"]["Index"]):
-                raise Refused(500, "rpc error: code = Unknown desc = update out of sequence")
+                raise FakeApiError(500, "rpc error: code = Unknown desc = update out of sequence")
             found["Spec"] = body
             found["Version"] = {"Index": cluster.next()}
             return 200, None
@@ -161,7 +161,7 @@ class Handler(BaseHTTPRequestHandler):
         self, cluster: Cluster, rest: str, query: dict[str, str], body: Any
     ) -> tuple[int, Any]:
         if not rest:
-            found = matching(list(cluster.services.values()), query)
+            found = apply_filters(list(cluster.services.values()), query)
             if query.get("status"):
                 found = [{**item, "ServiceStatus": cluster.counts(item["ID"])} for item in found]
             return 200, found
@@ -196,17 +196,17 @@ class Handler(BaseHTTPRequestHandler):
             return 204, None
         found = cluster.network(reference)
         if query.get("scope", found["Scope"]) != found["Scope"]:
-            raise Refused(404, f"network {reference} not found")
+            raise FakeApiError(404, f"network {reference} not found")
         return 200, (None if action else found)
 
     def serve_tasks(self, cluster: Cluster, rest: str, query: dict[str, str], body: Any) -> tuple[int, Any]:
         if not rest:
             if "_up-to-date" in query.get("filters", ""):
                 cluster.advance()
-            return 200, matching(list(cluster.tasks.values()), query)
+            return 200, apply_filters(list(cluster.tasks.values()), query)
         task_id, _, action = rest.partition("/")
         if task_id not in cluster.tasks:
-            raise Refused(404, f"task {task_id} not found")
+            raise FakeApiError(404, f"task {task_id} not found")
         return (200, self.frames(cluster)) if action == "logs" else (200, cluster.tasks[task_id])
 
     @staticmethod

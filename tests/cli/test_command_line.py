@@ -19,7 +19,7 @@ from swarmpy.model.durations import parse_duration
 from tests.cli.conftest import ROOT, Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
-HEAVY = {
+HEAVY_MODULES = {
     "asyncio",
     "aiohttp",
     "docker",
@@ -32,7 +32,7 @@ HEAVY = {
 }
 
 
-def verbs() -> list[tuple[str, Command]]:
+def all_commands() -> list[tuple[str, Command]]:
     found = [(f"swarmpy {word}", commands.load_top_level(word)) for word in commands.TOP_LEVEL]
     return found + [
         (f"swarmpy {word} {verb.name}", verb)
@@ -41,7 +41,7 @@ def verbs() -> list[tuple[str, Command]]:
     ]
 
 
-@pytest.mark.parametrize(("path", "verb"), verbs(), ids=[path for path, _ in verbs()])
+@pytest.mark.parametrize(("path", "verb"), all_commands(), ids=[path for path, _ in all_commands()])
 def test_every_command_has_handler_and_help(path: str, verb: Command, swarmpy: Run) -> None:
     module, _, function = verb.handler.partition(":")
     assert callable(getattr(import_module(module), function))
@@ -107,7 +107,7 @@ def test_node_ls_imports_few_modules(daemon: FakeDaemon, env: dict[str, str]) ->
         [sys.executable, "-c", code], env=env, cwd=ROOT, capture_output=True, text=True, check=True
     )
     loaded = {name.strip("'[] ").split(".")[0] for name in done.stderr.split(",")}
-    assert loaded & HEAVY == set()
+    assert loaded & HEAVY_MODULES == set()
 
 
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])
@@ -115,7 +115,7 @@ def test_help_imports_no_heavy_modules(words: list[str]) -> None:
     code = f"import sys; from swarmpy.cli.main import main; main({words!r}); print(*sys.modules, file=sys.stderr)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert {name.split(".")[0] for name in done.stderr.split()} & (
-        HEAVY | {"http", "ssl", "subprocess"}
+        HEAVY_MODULES | {"http", "ssl", "subprocess"}
     ) == set()
 
 

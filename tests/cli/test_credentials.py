@@ -68,7 +68,7 @@ def configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     return lambda **config: (tmp_path / "config.json").write_text(json.dumps(config))
 
 
-def sent(image: str) -> dict[str, str]:
+def decoded_auth_header(image: str) -> dict[str, str]:
     return json.loads(base64.urlsafe_b64decode(auth_header(image)))
 
 
@@ -78,13 +78,20 @@ def sent(image: str) -> dict[str, str]:
 )
 def test_credential_helper_is_used(configure, config: dict) -> None:
     configure(auths={"registry.example:5000": {}}, **config)
-    assert sent(IMAGE) == {"serveraddress": "registry.example:5000", "username": "helped", "password": "s3"}
+    assert decoded_auth_header(IMAGE) == {
+        "serveraddress": "registry.example:5000",
+        "username": "helped",
+        "password": "s3",
+    }
 
 
 def test_helper_may_return_token_or_nothing(configure) -> None:
     configure(credsStore="test")
-    assert sent("nginx") == {"serveraddress": "https://index.docker.io/v1/", "identitytoken": "t0"}
-    assert sent("public.example/web") == {}
+    assert decoded_auth_header("nginx") == {
+        "serveraddress": "https://index.docker.io/v1/",
+        "identitytoken": "t0",
+    }
+    assert decoded_auth_header("public.example/web") == {}
 
 
 @pytest.mark.parametrize(
@@ -105,8 +112,8 @@ def test_auth_config_variable_takes_precedence_per_registry(configure, monkeypat
     configure(credsStore="test")
     entry = {"auth": base64.b64encode(b"ci:job").decode()}
     monkeypatch.setenv("DOCKER_AUTH_CONFIG", json.dumps({"auths": {"registry.example:5000": entry}}))
-    assert sent(IMAGE)["username"] == "ci"
-    assert sent("nginx")["identitytoken"] == "t0"
+    assert decoded_auth_header(IMAGE)["username"] == "ci"
+    assert decoded_auth_header("nginx")["identitytoken"] == "t0"
     monkeypatch.setenv("DOCKER_AUTH_CONFIG", "{")
     with pytest.raises(CommandError, match="DOCKER_AUTH_CONFIG"):
         auth_header(IMAGE)

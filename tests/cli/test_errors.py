@@ -17,7 +17,7 @@ from swarmpy.cli.parser.definitions import CommandError
 from tests.cli.conftest import ROOT, Run, start
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon
 
-WRONG = """
+INVALID_COMMANDS = """
 service ls --bogus
 service ls -z
 service ls -qz
@@ -130,7 +130,7 @@ def _as_swarmpy(text: str) -> str:
     return text.replace("See 'docker", "Run 'docker").replace("docker", "swarmpy")
 
 
-@pytest.mark.parametrize("line", WRONG)
+@pytest.mark.parametrize("line", INVALID_COMMANDS)
 def test_errors_match_docker(line: str, daemon: FakeDaemon, swarmpy: Run, docker: Run) -> None:
     daemon.cluster.create(
         {"Name": "web", "TaskTemplate": {"ContainerSpec": {}}, "Mode": {"Replicated": {"Replicas": 1}}}
@@ -142,7 +142,7 @@ def test_errors_match_docker(line: str, daemon: FakeDaemon, swarmpy: Run, docker
     assert ours.code != 0
 
 
-NOT_YET = """
+UNSUPPORTED_COMMANDS = """
 service create --credential-spec file://x img
 secret create --driver vault s -
 volume ls
@@ -152,7 +152,7 @@ swarm init --external-ca protocol=cfssl,url=https://x
 """.strip().splitlines()
 
 
-@pytest.mark.parametrize("line", NOT_YET)
+@pytest.mark.parametrize("line", UNSUPPORTED_COMMANDS)
 def test_unsupported_features_are_rejected(line: str, daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy(*shlex.split(line))
     assert done.code == 125

@@ -166,17 +166,17 @@ FULL: dict[str, Any] = {
         {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"},
         {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8081, "PublishMode": "host"}]},
 }  # fmt: skip
-ORDERLESS = {"Env", "Ports", "GenericResources", "Ulimits"}
+UNORDERED_FIELDS = {"Env", "Ports", "GenericResources", "Ulimits"}
 POINTERS = {"Init", "Replicas", "MaxAttempts", "Delay", "Window", "StopGracePeriod", "Parallelism"}
 
 
-def meaning(value: Any, key: str = "") -> Any:
+def normalize_spec(value: Any, key: str = "") -> Any:
     """Normalize a spec as a server would read it.
 
     Absent, null and zero are equivalent except for pointers. Order matters only where it does to Docker.
     """
     if isinstance(value, dict):
-        inner = {name: meaning(item, name) for name, item in value.items()}
+        inner = {name: normalize_spec(item, name) for name, item in value.items()}
         kept = key == "Mode"  # an empty Global or Replicated object selects the mode
         return {
             name: item
@@ -184,8 +184,8 @@ def meaning(value: Any, key: str = "") -> Any:
             if kept or name in POINTERS or item not in (None, 0, "", [], {})
         }
     if isinstance(value, list):
-        items = [meaning(item) for item in value]
-        return sorted(items, key=repr) if key in ORDERLESS else items
+        items = [normalize_spec(item) for item in value]
+        return sorted(items, key=repr) if key in UNORDERED_FIELDS else items
     return value
 
 
@@ -205,7 +205,7 @@ def test_create_sends_the_same_spec(line: str, daemon: FakeDaemon, swarmpy: Run,
         daemon.cluster.services.clear()
         done = _run(run, docker, words, dict(os.environ))
         assert done.code == 0, done.err
-        specs.append(meaning(daemon.sent("POST", "/services/create")[-1]["body"]))
+        specs.append(normalize_spec(daemon.sent("POST", "/services/create")[-1]["body"]))
     assert specs[1] == specs[0]
 
 
@@ -214,12 +214,12 @@ def _run(run: Run, docker: Run, words: list[str], env: dict[str, str]) -> Any:
         return run(*words)
     import subprocess
 
-    from tests.cli.conftest import Done
+    from tests.cli.conftest import CommandResult
 
     done = subprocess.run(
         ["docker", *words], env=env, capture_output=True, text=True, check=False, timeout=30
     )
-    return Done(done.returncode, done.stdout, done.stderr)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
 @pytest.mark.parametrize("line", UPDATE)
@@ -236,7 +236,7 @@ def test_update_sends_the_same_spec(line: str, daemon: FakeDaemon, swarmpy: Run,
         query = {
             key: value for key, value in request["query"].items() if key != "version" and value != "none"
         }
-        requests.append((meaning(request["body"]), query))
+        requests.append((normalize_spec(request["body"]), query))
     assert requests[1] == requests[0]
 
 
@@ -272,7 +272,7 @@ def test_digest_pinning_matches_docker(
         done = run("service", "create", "-d", "--name", "a", image)
         template = daemon.sent("POST", "/services/create")[-1]["body"]["TaskTemplate"]
         results.append(
-            (done.code, done.err, template["ContainerSpec"]["Image"], meaning(template["Placement"]))
+            (done.code, done.err, template["ContainerSpec"]["Image"], normalize_spec(template["Placement"]))
         )
     assert results[1] == results[0]
     assert known == (results[1][1] == "")
@@ -414,6 +414,6 @@ def test_output_matches_docker(
     if "inspect node" in line:  # Docker's field order and zero values differ, so normalize
         import json
 
-        results = [(code, meaning(json.loads(out)), err) if out.startswith("[") else (code, out, err)
+        results = [(code, normalize_spec(json.loads(out)), err) if out.startswith("[") else (code, out, err)
                    for code, out, err in results]  # fmt: skip
     assert results[1] == results[0]

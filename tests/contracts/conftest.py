@@ -6,17 +6,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.contracts.engines import Real
+from tests.contracts.engines import RealHarness
 
 
 @pytest.fixture(scope="module")
-def real() -> Iterator[Real]:
-    house = Real()
+def real() -> Iterator[RealHarness]:
+    house = RealHarness()
     yield house
     house.close()
 
 
 @pytest.fixture
-def house(real: Real) -> Iterator[Real]:
+def house(real: RealHarness) -> Iterator[RealHarness]:
     yield real
     real.tidy()

@@ -20,7 +20,7 @@ from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.nftables import libnftables
 
 
-class Died(Exception):
+class SimulatedCrash(Exception):
     """A simulated crash. No adapter handles it."""
 
 
@@ -29,14 +29,14 @@ def _is_write(_: AsyncIPRoute, command: str) -> bool:
 
 
 @contextmanager
-def _dying(at: int) -> Iterator[None]:
+def _crash_after(at: int) -> Iterator[None]:
     """Allow the first `at` kernel changes, then raise Died on any further one."""
     left = iter(range(at))
 
     def mortal(whole: Callable[..., Any], changes: Callable[..., bool]) -> Callable[..., Any]:
         def call(*arguments: Any, **named: Any) -> Any:
             if changes(*arguments) and next(left, None) is None:
-                raise Died
+                raise SimulatedCrash
             return whole(*arguments, **named)
 
         return call
@@ -53,7 +53,7 @@ def _dying(at: int) -> Iterator[None]:
         yield
 
 
-async def die_everywhere(
+async def crash_at_every_step(
     before: Callable[[], Awaitable[object]],
     call: Callable[[], Awaitable[object]],
     after: Callable[[], Awaitable[object]],
@@ -62,10 +62,10 @@ async def die_everywhere(
     for at in itertools.count():
         await before()
         died = False
-        with _dying(at):
+        with _crash_after(at):
             try:
                 await call()
-            except Died:
+            except SimulatedCrash:
                 died = True
         await after()
         if not died:

@@ -23,20 +23,20 @@ import requests.exceptions
 
 IMAGE = "127.0.0.1:1/probe:1"
 """An image whose registry refuses connections, so that a pull fails quickly and locally."""
-ADDRESSLESS = [
+UNREACHABLE_IMAGE = [
     "--bridge=none",
     "--iptables=false",
     "--ip-forward=false",
     "--ip-masq=false",
     "--userland-proxy=false",
 ]
-OWN_NETWORK = ["unshare", "-n", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+NEW_NETNS_PREFIX = ["unshare", "-n", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 
 
 class PrivateEngine:
     """A private dockerd and containerd, listening at `url`."""
 
-    network = ADDRESSLESS
+    network = UNREACHABLE_IMAGE
 
     def __init__(self) -> None:
         # The path is short because socket paths are limited to 108 bytes.
@@ -185,11 +185,11 @@ class PrivateEngine:
 class BridgedEngine(PrivateEngine):
     """An Engine in its own network namespace with a loopback and a bridge, so that ports can be published."""
 
-    network = ("--bip=172.31.250.1/24", *ADDRESSLESS[1:])
+    network = ("--bip=172.31.250.1/24", *UNREACHABLE_IMAGE[1:])
 
     def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:
         # containerd owns the namespace, because it starts first and outlives dockerd.
-        return super()._spawn([*(self.inside() if self._containerd else OWN_NETWORK), *command])
+        return super()._spawn([*(self.inside() if self._containerd else NEW_NETNS_PREFIX), *command])
 
     def inside(self) -> list[str]:
         """Return the command prefix that enters the Engine's network namespace."""

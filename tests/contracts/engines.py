@@ -26,10 +26,10 @@ from swarmpy.sim.runtime.trace import Trace
 from tests.contracts.dockerd import IMAGE, BridgedEngine
 
 Scenario = Callable[[Engine], Coroutine[Any, Any, Any]]
-PATIENCE = 20.0
+TIMEOUT = 20.0
 
 
-class House(Protocol):
+class EngineHarness(Protocol):
     """An Engine under test."""
 
     image: str
@@ -51,7 +51,7 @@ class House(Protocol):
     def under_way(self) -> int: ...
 
 
-async def until(condition: Callable[[], Coroutine[Any, Any, Any]], seconds: float = PATIENCE) -> Any:
+async def until(condition: Callable[[], Coroutine[Any, Any, Any]], seconds: float = TIMEOUT) -> Any:
     """Poll `condition` and return its first truthy value."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
@@ -64,7 +64,7 @@ async def until(condition: Callable[[], Coroutine[Any, Any, Any]], seconds: floa
 # ------------------------------------------------------------ simulated
 
 
-class Simulated:
+class SimHarness:
     """A fresh simulated Engine in virtual time."""
 
     image, missing, unreachable = "web:1", "registry:5000/missing:1", "registry:1/unreachable:1"
@@ -156,7 +156,7 @@ _SCRIPTS = {
 _PROBE = {"Interval": 200_000_000, "Timeout": 5_000_000_000, "Retries": 1}
 
 
-class Real:
+class RealHarness:
     """A private dockerd with an empty registry."""
 
     image, unreachable = IMAGE, IMAGE.replace("probe", "unreachable")

@@ -74,7 +74,7 @@ class NetEngine(PrivateEngine):
         self._holder.stdout.close()
 
 
-class VethPlumber:
+class VethHandler:
     """Attaches endpoints to the bridge in the Engine's namespace.
 
     The option io.swarmpy.hang blocks Join until it is released.

@@ -217,13 +217,13 @@ def hammer(space: str, address: str, port: int, count: int) -> Counter[str]:
     return Counter(json.loads(done.stdout))
 
 
-def say(connection: socket.socket) -> str:
+def exchange(connection: socket.socket) -> str:
     """Send on an open connection and return the name of the backend that replies."""
     connection.send(b"x\n")
     return connection.recv(100).decode().split()[0]
 
 
-def datagrams(space: str, address: str, port: int) -> socket.socket:
+def udp_socket(space: str, address: str, port: int) -> socket.socket:
     """Return a connected UDP socket."""
     made = run_in_netns(
         space, socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM

@@ -19,7 +19,7 @@ import msgspec
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.ports import Link, Neighbor, VethPort
 
-DIED = 137
+CRASH_EXIT_CODE = 137
 TYPES: dict[str, Any] = {
     "ensure": tuple[Link],
     "update_neighbors": tuple[str, tuple[Neighbor, ...], tuple[Neighbor, ...]],
@@ -36,7 +36,7 @@ def child(directory: str, home: str, name: str, arguments: Any, at: int) -> None
     def step(word: str) -> None:
         nonlocal taken
         if taken == at:
-            os._exit(DIED)
+            os._exit(CRASH_EXIT_CODE)
         taken += 1
 
     async def call() -> None:

@@ -24,17 +24,17 @@ import msgspec
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.adapters.overlay.naming import free_name, namespace_name, port_name
+from swarmpy.adapters.overlay.naming import container_end_name, namespace_name, port_name
 from swarmpy.ports import Overlay
 from swarmpy.sim.fakes.netstack import OTHER_ADDRESS, OTHER_MAC, Namespace, Netstack, VxlanDevice
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-from tests.contracts.overlay_crash import DIED
+from tests.contracts.overlay_crash import CRASH_EXIT_CODE
 
 ADDRESSES = ("10.231.0.1", "10.231.0.2")
 UNDERLAY_MTU = 1500
-PATIENCE = 5.0
+TIMEOUT = 5.0
 
 
 class Node:
@@ -91,7 +91,7 @@ class Site:
     def run(self, scenario: Coroutine[Any, Any, Any]) -> Any:
         raise NotImplementedError
 
-    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = TIMEOUT) -> str:
         """Return the sandbox on the second node that receives what `sender` sends to `address`."""
         raise NotImplementedError
 
@@ -154,7 +154,7 @@ class SimNode(Node):
         return None
 
     def enter(self, network_id: str, endpoint_id: str, sandbox: str, addresses: tuple[str, ...]) -> None:
-        self.stack.move_to_sandbox(free_name(endpoint_id), sandbox)
+        self.stack.move_to_sandbox(container_end_name(endpoint_id), sandbox)
         self.sandboxes[endpoint_id] = sandbox
 
     def end(self, sandbox: str) -> None:
@@ -183,7 +183,7 @@ class SimSite(Site):
     def run(self, scenario: Coroutine[Any, Any, Any]) -> Any:
         return self.loop.run(scenario)
 
-    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = TIMEOUT) -> str:
         way = self.nodes[0].stack.route(namespace_name(network_id), address)
         if way is None:
             return ""
@@ -277,9 +277,9 @@ class RealNode(Node):
         self.server.stdin.write(msgspec.json.encode([name, arguments, at]).decode() + "\n")
         self.server.stdin.flush()
         status = int(self.server.stdout.readline())
-        assert status in (0, DIED)
+        assert status in (0, CRASH_EXIT_CODE)
         self.renew()
-        return status == DIED
+        return status == CRASH_EXIT_CODE
 
     def leftovers(self) -> list[str]:
         links = json.loads(run(f"ip -n {self.name} -j link"))
@@ -290,7 +290,7 @@ class RealNode(Node):
 
     def free_end(self, endpoint_id: str) -> tuple[str, int] | None:
         for load in json.loads(run(f"ip -n {self.name} -j link")):
-            if load["ifname"] == free_name(endpoint_id):
+            if load["ifname"] == container_end_name(endpoint_id):
                 return load["address"], load["mtu"]
         return None
 
@@ -298,13 +298,13 @@ class RealNode(Node):
         space = self.sandbox(sandbox)
         run(f"ip netns add {space}")
         self.sandboxes.append(sandbox)
-        free = free_name(endpoint_id)
+        free = container_end_name(endpoint_id)
         batch(self.name, f"link set {free} netns {space}")
         batch(space, "link set lo up", f"link set {free} name eth0",
               *[f"addr add {cidr} dev eth0" + (" nodad" if ":" in cidr else "") for cidr in addresses],
               "link set eth0 up")  # fmt: skip
         # The kernel activates the port and addresses shortly after link-up, and holds its lock meanwhile.
-        path, deadline = self.overlay.namespace(network_id), time.monotonic() + PATIENCE
+        path, deadline = self.overlay.namespace(network_id), time.monotonic() + TIMEOUT
         for look in (
             f"ip -n {space} -j link show eth0",
             f"nsenter --net={path} ip -j link show {port_name(endpoint_id)}",
@@ -376,10 +376,10 @@ class RealSite(Site):
         self, node: RealNode, sandbox: str, family: int, kind: int = socket.SOCK_DGRAM
     ) -> socket.socket:
         made = inside(f"/run/netns/{node.sandbox(sandbox)}", lambda: socket.socket(family, kind))
-        made.settimeout(PATIENCE)
+        made.settimeout(TIMEOUT)
         return made
 
-    def delivered(self, sender: str, network_id: str, address: str, timeout: float = PATIENCE) -> str:
+    def delivered(self, sender: str, network_id: str, address: str, timeout: float = TIMEOUT) -> str:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         ears: dict[socket.socket, str] = {}
         with contextlib.ExitStack() as stack:

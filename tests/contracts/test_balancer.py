@@ -26,12 +26,12 @@ from tests.contracts.netlab import (
     Lab,
     call,
     connect,
-    datagrams,
+    exchange,
     hammer,
     ip,
     raw_sctp,
-    say,
     sctp_init,
+    udp_socket,
     without_syn_retransmits,
 )
 
@@ -41,7 +41,7 @@ VIP, VIP6 = "10.50.0.2", "fd50::2"
 BACKENDS = ("10.50.0.11", "10.50.0.12", "10.50.0.13")
 BACKENDS6 = ("fd50::11", "fd50::12", "fd50::13")
 CLIENT, CLIENT6 = "10.50.0.21", "fd50::21"
-MAKERS: dict[str, Callable[[], Balancer]] = {"nftables": NftBalancer, "ipvs": IpvsBalancer}
+FACTORIES: dict[str, Callable[[], Balancer]] = {"nftables": NftBalancer, "ipvs": IpvsBalancer}
 REAL = [os.environ.get("SWARMPY_BALANCER", "nftables")]
 """The balancer to test. tests/uml runs the suite again on a kernel with IPVS."""
 
@@ -72,7 +72,7 @@ def lab() -> Iterator[Lab]:
 
 @pytest.fixture(params=REAL)
 async def balancer(request: pytest.FixtureRequest, lab: Lab) -> AsyncIterator[Balancer]:
-    made = MAKERS[request.param]()
+    made = FACTORIES[request.param]()
     assert await made.probe()
     yield made
     for space in (lab.client, *lab.backends.values()):
@@ -117,7 +117,7 @@ async def test_vip_forwards_all_tcp_and_udp_ports(balancer: Balancer, lab: Lab) 
     assert answers(lab.client, VIP, port=8080) == dict.fromkeys(BACKENDS, 2)
     seen = set()
     for _ in range(6):
-        with datagrams(lab.client, VIP, 8080) as made:
+        with udp_socket(lab.client, VIP, 8080) as made:
             made.send(b"x")
             seen.add(tuple(made.recv(100).decode().split()))
     assert seen == {(address, CLIENT) for address in BACKENDS}
@@ -149,11 +149,11 @@ async def test_removed_backend_drains(balancer: Balancer, lab: Lab) -> None:
     try:
         await balancer.apply(lab.client, table(*BACKENDS[1:]), first)
         assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS[1:], 3)
-        assert sorted(say(connection) for connection, *_ in opened) == sorted(BACKENDS)
+        assert sorted(exchange(connection) for connection, *_ in opened) == sorted(BACKENDS)
         await balancer.apply(lab.client, table(), table(*BACKENDS[1:]))
-        assert sorted(say(connection) for connection, *_ in opened) == sorted(BACKENDS)
+        assert sorted(exchange(connection) for connection, *_ in opened) == sorted(BACKENDS)
         await balancer.apply(lab.client, SandboxTable(), table())
-        assert sorted(say(connection) for connection, *_ in opened) == sorted(BACKENDS)
+        assert sorted(exchange(connection) for connection, *_ in opened) == sorted(BACKENDS)
     finally:
         for connection, *_ in opened:
             connection.close()
@@ -175,7 +175,7 @@ async def test_idle_connections_are_kept_for_days(lab: Lab) -> None:
 async def test_udp_flow_moves_when_backend_is_removed(balancer: Balancer, lab: Lab) -> None:
     first = table(*BACKENDS[:2])
     await balancer.apply(lab.client, first, None)
-    with datagrams(lab.client, VIP, 80) as made, datagrams(lab.client, VIP, 80) as other:
+    with udp_socket(lab.client, VIP, 80) as made, udp_socket(lab.client, VIP, 80) as other:
         flows = {}
         for item in (made, other):
             item.send(b"x")
@@ -191,7 +191,7 @@ async def test_udp_flow_moves_when_backend_is_removed(balancer: Balancer, lab: L
 async def test_udp_flow_older_than_service_reaches_it(balancer: Balancer, lab: Lab) -> None:
     other = table(BACKENDS[1], vip="10.50.0.3")  # so that flows are tracked
     await balancer.apply(lab.client, other, None)
-    with datagrams(lab.client, VIP, 80) as made:
+    with udp_socket(lab.client, VIP, 80) as made:
         made.send(b"x")
         both = SandboxTable(services=(*table(BACKENDS[0]).services, *other.services))
         await balancer.apply(lab.client, both, other)
@@ -204,7 +204,7 @@ async def test_vip_without_backends_refuses_connections(balancer: Balancer, lab:
     await balancer.apply(lab.client, table(vip=vip), None)
     with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
         call(lab.client, vip, 80)
-    with datagrams(lab.client, vip, 80) as made:
+    with udp_socket(lab.client, vip, 80) as made:
         with pytest.raises((ConnectionRefusedError, PermissionError)):
             made.send(b"x")
         with pytest.raises(ConnectionRefusedError):
@@ -217,7 +217,7 @@ async def test_ipv6(balancer: Balancer, lab: Lab) -> None:
     seen = [call(lab.client, VIP6, 80) for _ in range(6)]
     assert Counter(who for who, _ in seen) == dict.fromkeys(BACKENDS6, 2)
     assert {source for _, source in seen} == {CLIENT6}
-    with datagrams(lab.client, VIP6, 80) as made:
+    with udp_socket(lab.client, VIP6, 80) as made:
         made.send(b"x")
         held = made.recv(100).decode().split()[0]
         left = tuple(item for item in BACKENDS6 if item != held)
@@ -265,7 +265,7 @@ async def test_fingerprint_detects_external_changes(balancer: Balancer, lab: Lab
     await balancer.clear("/run/netns/there-is-none")
 
 
-DAMAGE = (
+DRIFTS = (
     "flush ruleset",
     "delete table inet swarmpy",
     "flush table inet swarmpy",
@@ -280,7 +280,7 @@ DAMAGE = (
 )
 
 
-@pytest.mark.parametrize("damage", DAMAGE)
+@pytest.mark.parametrize("damage", DRIFTS)
 async def test_drift_is_detected_and_repaired(lab: Lab, damage: str) -> None:
     balancer, wanted = NftBalancer(), table(*BACKENDS)
     try:
@@ -412,7 +412,7 @@ EMPTY_TABLES = {
 }
 
 
-def big(changed: int = -1) -> SandboxTable:
+def large_table(changed: int = -1) -> SandboxTable:
     return SandboxTable(services=tuple(
         VirtualService(f"10.51.{number // 250}.{number % 250 + 1}",
                        tuple(f"10.52.{number % 250}.{slot + (number == changed)}" for slot in range(10)))
@@ -429,10 +429,10 @@ async def test_update_among_1000_services_is_incremental(lab: Lab) -> None:
 
     balancer = NftBalancer(run)
     try:
-        first = await balancer.apply(lab.client, big(), None)
+        first = await balancer.apply(lab.client, large_table(), None)
         assert len(sent) == 1, "one transaction"
         assert rules(lab.client).count("numgen inc mod 10") == 1000
-        second = await balancer.apply(lab.client, big(changed=500), big())
+        second = await balancer.apply(lab.client, large_table(changed=500), large_table())
         assert len(sent) == 2
         # delete the marker, flush one service's chain, add its two rules
         assert len(sent[1].splitlines()) == 4

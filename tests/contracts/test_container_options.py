@@ -14,11 +14,11 @@ from swarmpy.plan.agent.tasks.container import create_body
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Engine, LogQuery
 from tests.contracts.dockerd import IMAGE
-from tests.contracts.engines import Real, until
+from tests.contracts.engines import RealHarness, until
 
 pytestmark = pytest.mark.lab
 
-ANY = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
+ALLOW_ALL_PROFILE = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
 
 
 @pytest.mark.parametrize(
@@ -28,7 +28,7 @@ ANY = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
         ({}, {"Limits": {"MemoryBytes": 2**25}, "SwapBytes": 0, "MemorySwappiness": -1}, "Seccomp:\t2"),
         ({"Privileges": {"NoNewPrivileges": True}}, {}, "NoNewPrivs:\t1"),
         ({"Privileges": {"Seccomp": {"Mode": "unconfined"}}}, {}, "Seccomp:\t0"),
-        ({"Privileges": {"Seccomp": {"Mode": "custom", "Profile": ANY}}}, {}, "Seccomp:\t2"),
+        ({"Privileges": {"Seccomp": {"Mode": "custom", "Profile": ALLOW_ALL_PROFILE}}}, {}, "Seccomp:\t2"),
         ({"Privileges": {"AppArmor": {"Mode": "disabled"}, "SELinuxContext": {"Disable": True}}}, {}, "Seccomp"),
         ({"Mounts": [{"Type": "tmpfs", "Target": "/data", "TmpfsOptions": {"SizeBytes": 4096}}]}, {}, "noexec"),
         (
@@ -41,7 +41,7 @@ ANY = base64.b64encode(b'{"defaultAction": "SCMP_ACT_ALLOW"}').decode()
     ],
 )  # fmt: skip
 def test_container_options_are_applied(
-    house: Real, container: dict[str, Any], resources: dict[str, Any], shown: str
+    house: RealHarness, container: dict[str, Any], resources: dict[str, Any], shown: str
 ) -> None:
     script = "busybox grep -E 'NoNewPrivs|Seccomp:' /proc/self/status; busybox grep /data /proc/mounts; true"
     template = {

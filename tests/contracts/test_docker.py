@@ -41,7 +41,7 @@ from swarmpy.ports import (
 VERSION = b'{"ApiVersion":"1.41"}'
 
 
-class Script:
+class ScriptedServer:
     """A Unix socket server that answers GET /version, and replies to everything else with `answer`."""
 
     def __init__(self, path: Path, answer: bytes) -> None:
@@ -80,11 +80,11 @@ class Script:
 
 @pytest.fixture
 async def scripted(tmp_path: Path) -> AsyncIterator[Callable[[bytes], DockerEngine]]:
-    made: list[tuple[Script, DockerEngine]] = []
+    made: list[tuple[ScriptedServer, DockerEngine]] = []
 
     def start(answer: bytes) -> DockerEngine:
         path = Path(os.path.relpath(tmp_path)) / "s"
-        made.append((Script(path, answer), DockerEngine(f"unix://{path.resolve()}")))
+        made.append((ScriptedServer(path, answer), DockerEngine(f"unix://{path.resolve()}")))
         return made[-1][1]
 
     yield start
@@ -724,13 +724,13 @@ async def test_removed_container_leaves_no_cached_state(dockerd: tuple[Dockerd, 
     assert not engine._task_cache._generations
 
 
-async def said(*pieces: bytes) -> AsyncIterator[bytes]:
+async def byte_stream(*pieces: bytes) -> AsyncIterator[bytes]:
     for piece in pieces:
         yield piece
 
 
 async def test_unterminated_tty_line_is_not_buffered_whole() -> None:
-    first = said(b"2026-01-01T00:00:00Z a b", *[b"x" * 65536] * 20, b"\n2026-01-01T00:00:01Z c d")
+    first = byte_stream(b"2026-01-01T00:00:00Z a b", *[b"x" * 65536] * 20, b"\n2026-01-01T00:00:01Z c d")
     frames = [frame async for frame in tty_frames(first, timestamps=True)]
     assert max(len(frame.data) for frame in frames) <= MAX_TTY_LINE + 65536
     assert b"".join(frame.data for frame in frames) == b"a b" + b"x" * 65536 * 20 + b"\nc d"
@@ -743,7 +743,7 @@ async def test_long_tty_line_has_one_timestamp() -> None:
     for count in (3, 40):
         raw = stamp + stamp.join([text] * count) + b"\n"
         chunks = [raw[start : start + 9999] for start in range(0, len(raw), 9999)]
-        frames = [frame async for frame in tty_frames(said(*chunks), timestamps=True)]
+        frames = [frame async for frame in tty_frames(byte_stream(*chunks), timestamps=True)]
         assert b"".join(frame.data for frame in frames) == text * count + b"\n"
         assert {frame.time for frame in frames} == {stamp.decode().strip()}
 
@@ -756,7 +756,7 @@ async def test_damaged_log_message_is_not_container_output() -> None:
 
     reason = b"Error grabbing logs: invalid character 'x'\n"
     frames = multiplexed_frames(
-        said(framed(2, b"2026-01-01T00:00:00Z a\n") + framed(3, reason)), timestamps=True
+        byte_stream(framed(2, b"2026-01-01T00:00:00Z a\n") + framed(3, reason)), timestamps=True
     )
     assert await anext(frames) == LogFrame("stderr", b"a\n", "2026-01-01T00:00:00Z")
     with pytest.raises(EngineError, match=r"^Error grabbing logs: invalid character 'x'$"):

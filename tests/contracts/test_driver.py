@@ -22,11 +22,11 @@ from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.endpoints import dns_host_config, local_networks
 from swarmpy.ports import EngineError
-from tests.contracts.netengine import DRIVER, NetEngine, VethPlumber, create, options
+from tests.contracts.netengine import DRIVER, NetEngine, VethHandler, create, options
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(120)]
 
-WHOLE = "busybox ip -o addr; busybox ip -o link; busybox ip route; cat /etc/resolv.conf"
+SHOW_NETWORK_SCRIPT = "busybox ip -o addr; busybox ip -o link; busybox ip route; cat /etc/resolv.conf"
 A = options("10.77.0.5/24 fd77::5/64", "02:00:00:00:77:05", "ova")
 B = options("10.78.0.6/24", "02:00:00:00:78:06", "ovb")
 
@@ -43,12 +43,12 @@ def engine() -> Iterator[NetEngine]:
 
 
 @pytest.fixture
-def plumber(engine: NetEngine) -> VethPlumber:
-    return VethPlumber(engine)
+def plumber(engine: NetEngine) -> VethHandler:
+    return VethHandler(engine)
 
 
 @pytest.fixture
-async def driver(engine: NetEngine, plumber: VethPlumber) -> AsyncIterator[NetworkDriver]:
+async def driver(engine: NetEngine, plumber: VethHandler) -> AsyncIterator[NetworkDriver]:
     driver = NetworkDriver(engine.socket)
     await driver.start(plumber)
     yield driver
@@ -88,7 +88,7 @@ def inside(engine: NetEngine, pid: int) -> str:
 
 
 async def test_both_networks_are_attached_before_the_process_starts(client, plumber) -> None:
-    text = await output(client, create(client, {"ova": A, "ovb": B}, WHOLE))
+    text = await output(client, create(client, {"ova": A, "ovb": B}, SHOW_NETWORK_SCRIPT))
     for word in ("10.77.0.5/24", "fd77::5/64", "02:00:00:00:77:05", "10.78.0.6/24", "02:00:00:00:78:06"):
         assert word in text
     lines = text.splitlines()
@@ -101,7 +101,7 @@ async def test_both_networks_are_attached_before_the_process_starts(client, plum
 async def test_recreated_network_replaces_the_engine_network(client, engine) -> None:
     """A recreated network has a new ID, so the Engine's network of that name is recreated too."""
     ours = NetworkDriver(engine.root / "plugins" / f"{NETWORK_DRIVER}.sock")
-    await ours.start(VethPlumber(engine))
+    await ours.start(VethHandler(engine))
     port = DockerEngine(engine.url)
     try:
         for network_id in ("first", "first", "second"):
@@ -126,9 +126,11 @@ async def test_recreated_network_replaces_the_engine_network(client, engine) -> 
 
 
 async def test_egress_uses_engine_gateway_unless_isolated(client) -> None:
-    text = await output(client, create(client, {"ova": A}, WHOLE))
+    text = await output(client, create(client, {"ova": A}, SHOW_NETWORK_SCRIPT))
     assert "default via" in text
-    text = await output(client, create(client, {"ova": {**A, "io.swarmpy.isolated": "1"}}, WHOLE))
+    text = await output(
+        client, create(client, {"ova": {**A, "io.swarmpy.isolated": "1"}}, SHOW_NETWORK_SCRIPT)
+    )
     assert "10.77.0.0/24 dev ova" in text
     assert "default" not in text
     assert "eth" not in text.replace("link/ether", "").replace("ethernet", "")
@@ -225,7 +227,7 @@ async def test_container_outlives_driver_and_next_driver_detaches_it(client, eng
     while Path(f"/proc/{pid}").exists():
         await asyncio.sleep(0.05)
     assert len(engine.ports()) == 1  # the process exited while the driver was down
-    successor = VethPlumber(engine)
+    successor = VethHandler(engine)
     again = NetworkDriver(engine.socket)
     await again.start(successor)
     await removal
@@ -259,7 +261,7 @@ async def test_a_container_outlives_the_engine(client, engine, driver, plumber, 
     await asyncio.to_thread(client.remove_container, container, force=True)
     assert set(plumber.said("leave")) == set(plumber.said("join"))
     # The restarted Engine still has its networks.
-    text = await output(client, create(client, {"ova": A}, WHOLE))
+    text = await output(client, create(client, {"ova": A}, SHOW_NETWORK_SCRIPT))
     assert "10.77.0.5/24" in text
 
 

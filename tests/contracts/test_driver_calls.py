@@ -21,7 +21,7 @@ from swarmpy.ports.network import EndpointRequest, JoinResponse, NetworkError
 MAC = "02:00:00:00:00:01"
 
 
-class Plumber:
+class FakeHandler:
     """A fake EndpointHandler that records its calls and by default returns immediately."""
 
     def __init__(self) -> None:
@@ -56,12 +56,12 @@ class Plumber:
 
 
 @pytest.fixture
-def plumber() -> Plumber:
-    return Plumber()
+def plumber() -> FakeHandler:
+    return FakeHandler()
 
 
 @pytest.fixture
-async def driver(tmp_path: Path, plumber: Plumber) -> AsyncIterator[NetworkDriver]:
+async def driver(tmp_path: Path, plumber: FakeHandler) -> AsyncIterator[NetworkDriver]:
     driver = NetworkDriver(tmp_path / "plugins" / "d.sock", timeout=0.3)
     await driver.start(plumber)
     yield driver
@@ -101,7 +101,7 @@ async def client(driver: NetworkDriver, tmp_path: Path) -> AsyncIterator[Client]
     await client.session.close()
 
 
-async def test_endpoint_lifecycle(client: Client, plumber: Plumber) -> None:
+async def test_endpoint_lifecycle(client: Client, plumber: FakeHandler) -> None:
     assert await client.raw("Plugin.Activate", b"") == (200, {"Implements": ["NetworkDriver"]})
     local = {"Scope": "local", "ConnectivityScope": "local"}
     assert await client.raw("NetworkDriver.GetCapabilities", b"") == (200, local)
@@ -125,7 +125,7 @@ async def test_isolated_disables_gateway_service(client: Client) -> None:
     assert (await client.join())["DisableGatewayService"] is True
 
 
-async def test_join_of_unknown_endpoint_fails(client: Client, plumber: Plumber) -> None:
+async def test_join_of_unknown_endpoint_fails(client: Client, plumber: FakeHandler) -> None:
     assert "start the container again" in (await client.join("lost"))["Err"]
     await client.create("e1")
     await client.call("DeleteEndpoint", NetworkID="n", EndpointID="e1")
@@ -178,7 +178,7 @@ async def test_engine_assigned_values_must_match(client: Client) -> None:
     assert "Err" in await client.join()
 
 
-async def test_handler_errors(client: Client, plumber: Plumber, caplog) -> None:
+async def test_handler_errors(client: Client, plumber: FakeHandler, caplog) -> None:
     plumber.failing = NetworkError("there is no room")
     assert await client.create() == {"Err": "there is no room"}
     plumber.failing = RuntimeError("a bug with a secret in it")
@@ -188,7 +188,7 @@ async def test_handler_errors(client: Client, plumber: Plumber, caplog) -> None:
     assert "a bug with a secret in it" in caplog.text
 
 
-async def test_hung_handler_delays_only_that_call(client: Client, driver, plumber: Plumber) -> None:
+async def test_hung_handler_delays_only_that_call(client: Client, driver, plumber: FakeHandler) -> None:
     driver._timeout = 60
     await client.create("e1")
     plumber.gate.clear()
@@ -201,7 +201,7 @@ async def test_hung_handler_delays_only_that_call(client: Client, driver, plumbe
     assert "Err" not in await hung
 
 
-async def test_hung_call_fails_at_its_deadline(client: Client, plumber: Plumber) -> None:
+async def test_hung_call_fails_at_its_deadline(client: Client, plumber: FakeHandler) -> None:
     await client.create("e1")
     plumber.gate.clear()
     assert "within 0.3 s" in (await client.join("e1"))["Err"]
@@ -209,7 +209,7 @@ async def test_hung_call_fails_at_its_deadline(client: Client, plumber: Plumber)
     assert await client.call("DeleteEndpoint", EndpointID="e1") == {}
 
 
-async def test_join_completed_after_deadline_is_undone(client: Client, plumber: Plumber) -> None:
+async def test_join_completed_after_deadline_is_undone(client: Client, plumber: FakeHandler) -> None:
     await client.create("e1")
     plumber.gate.clear()
     plumber.stubborn = True
@@ -220,7 +220,7 @@ async def test_join_completed_after_deadline_is_undone(client: Client, plumber: 
             await asyncio.sleep(0.01)
 
 
-async def test_calls_for_one_endpoint_keep_their_order(client: Client, driver, plumber: Plumber) -> None:
+async def test_calls_for_one_endpoint_keep_their_order(client: Client, driver, plumber: FakeHandler) -> None:
     driver._timeout = 60
     await client.create("e1")
     plumber.gate.clear()
@@ -254,10 +254,10 @@ async def test_endpoint_cache_is_bounded(client: Client, monkeypatch) -> None:
 async def test_socket_lifecycle(tmp_path: Path) -> None:
     path = tmp_path / "new" / "d.sock"
     driver = NetworkDriver(path)
-    await driver.start(Plumber())
+    await driver.start(FakeHandler())
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     with pytest.raises(OSError, match="in use by another swarmpy daemon"):
-        await NetworkDriver(path).start(Plumber())
+        await NetworkDriver(path).start(FakeHandler())
     assert os.listdir(path.parent) == ["d.sock"]
     await driver.stop()
     await driver.stop()
@@ -269,16 +269,16 @@ async def test_a_stale_socket_is_replaced_and_a_file_is_not(tmp_path: Path) -> N
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
     first = NetworkDriver(path)
-    await first.start(Plumber())
+    await first.start(FakeHandler())
     path.unlink()
     second = NetworkDriver(path)
-    await second.start(Plumber())
+    await second.start(FakeHandler())
     await first.stop()
     assert path.is_socket()  # it belongs to the newer driver
     await second.stop()
     path.write_text("precious")
     with pytest.raises(FileExistsError):
-        await NetworkDriver(path).start(Plumber())
+        await NetworkDriver(path).start(FakeHandler())
     assert path.read_text() == "precious"
 
 
@@ -289,7 +289,7 @@ async def test_removed_socket_is_recreated(
     monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "plugins" / "d.sock"
     driver = NetworkDriver(path)
-    await driver.start(Plumber())
+    await driver.start(FakeHandler())
     async with asyncio.timeout(10):
         path.unlink()
         path.parent.rmdir()
@@ -312,9 +312,9 @@ async def test_socket_of_another_driver_is_kept(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(server, "SOCKET_CHECK_INTERVAL", 0.01)
     path = tmp_path / "d.sock"
     first, second = NetworkDriver(path), NetworkDriver(path)
-    await first.start(Plumber())
+    await first.start(FakeHandler())
     path.unlink()
-    await second.start(Plumber())
+    await second.start(FakeHandler())
     made = path.stat().st_ino
     await asyncio.sleep(0.1)
     assert path.stat().st_ino == made
@@ -323,7 +323,7 @@ async def test_socket_of_another_driver_is_kept(tmp_path: Path, monkeypatch: pyt
 
 
 async def test_stop_cancels_hung_calls(tmp_path: Path) -> None:
-    plumber = Plumber()
+    plumber = FakeHandler()
     plumber.gate.clear()
     driver = NetworkDriver(tmp_path / "d.sock")
     await driver.start(plumber)

@@ -23,28 +23,30 @@ from swarmpy.ports import (
     NameConflictError,
     ObservedContainer,
 )
-from tests.contracts.engines import House, Simulated, until
+from tests.contracts.engines import EngineHarness, SimHarness, until
 
 
 @pytest.fixture(params=["simulated", pytest.param("real", marks=pytest.mark.lab)])
-def house(request: pytest.FixtureRequest) -> Iterator[House]:
+def house(request: pytest.FixtureRequest) -> Iterator[EngineHarness]:
     if request.param == "real":
         real = request.getfixturevalue("real")
         yield real
         real.tidy()
         return
-    simulated = Simulated()
+    simulated = SimHarness()
     yield simulated
     simulated.close()
 
 
-async def launch(engine: Engine, house: House, persona: str = "serve", name: str = "c1", **more: Any) -> str:
+async def launch(
+    engine: Engine, house: EngineHarness, persona: str = "serve", name: str = "c1", **more: Any
+) -> str:
     key = await engine.create(name, house.body(persona, **more))
     await engine.start(key)
     return key
 
 
-async def reaches(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
+async def wait_for_state(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
     """Wait until the container has the `wanted` attributes, and return it."""
     last: list[ObservedContainer] = []
 
@@ -60,7 +62,7 @@ async def reaches(engine: Engine, key: str, **wanted: Any) -> ObservedContainer:
 
 
 @asynccontextmanager
-async def watching(engine: Engine, house: House) -> AsyncIterator[list[EngineEvent]]:
+async def watching(engine: Engine, house: EngineHarness) -> AsyncIterator[list[EngineEvent]]:
     """Collect events from now on. If the stream fails, the last entry is the exception."""
     seen: list[Any] = []
 
@@ -95,7 +97,7 @@ async def watching(engine: Engine, house: House) -> AsyncIterator[list[EngineEve
 # ------------------------------------------------------------ inspection
 
 
-def test_info_and_version(house: House) -> None:
+def test_info_and_version(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         info = await engine.info()
         assert info["OSType"] == "linux"
@@ -108,7 +110,7 @@ def test_info_and_version(house: House) -> None:
     house.run(scenario)
 
 
-def test_create_shows_in_all_views(house: House) -> None:
+def test_create_shows_in_all_views(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         labels = {"k": "v", "empty": "", "eq": "a=b"}
         key = await engine.create("c1", house.body("serve", Labels=labels))
@@ -139,7 +141,7 @@ def test_create_shows_in_all_views(house: House) -> None:
     house.run(scenario)
 
 
-def test_images(house: House) -> None:
+def test_images(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         assert await engine.has_image(house.image)
         assert not await engine.has_image(house.missing)
@@ -150,7 +152,7 @@ def test_images(house: House) -> None:
 # ------------------------------------------------------------ create
 
 
-def test_duplicate_name_is_a_conflict(house: House) -> None:
+def test_duplicate_name_is_a_conflict(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         await engine.create("c1", house.body("serve"))
         with pytest.raises(NameConflictError, match=r"c1.*already in use") as refused:
@@ -161,7 +163,7 @@ def test_duplicate_name_is_a_conflict(house: House) -> None:
     house.run(scenario)
 
 
-def test_create_fails_without_image(house: House) -> None:
+def test_create_fails_without_image(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=f"No such image: {house.missing}") as refused:
             await engine.create("c1", {"Image": house.missing})
@@ -171,7 +173,7 @@ def test_create_fails_without_image(house: House) -> None:
     house.run(scenario)
 
 
-def test_missing_objects_are_reported(house: House) -> None:
+def test_missing_objects_are_reported(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         lost = "f" * 64
         for ask in (engine.inspect(lost), engine.start(lost), engine.stop(lost, 1)):
@@ -190,7 +192,7 @@ def test_missing_objects_are_reported(house: House) -> None:
 # ------------------------------------------------------------ start and stop
 
 
-def test_container_lifecycle(house: House) -> None:
+def test_container_lifecycle(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         await engine.start(key)
@@ -212,7 +214,7 @@ def test_container_lifecycle(house: House) -> None:
     house.run(scenario)
 
 
-def test_stopping_unstarted_container_succeeds(house: House) -> None:
+def test_stopping_unstarted_container_succeeds(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await engine.create("c1", house.body("serve"))
         await engine.stop(key, 1)
@@ -221,7 +223,7 @@ def test_stopping_unstarted_container_succeeds(house: House) -> None:
     house.run(scenario)
 
 
-def test_stop_kills_after_grace_period(house: House) -> None:
+def test_stop_kills_after_grace_period(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         loop = asyncio.get_running_loop()
         # If the requested grace period were ignored, the container's own would outlast the test.
@@ -230,7 +232,7 @@ def test_stop_kills_after_grace_period(house: House) -> None:
         started = loop.time()
         await engine.stop(key, 1)
         assert loop.time() - started > 0.9
-        if isinstance(house, Simulated):  # in virtual time
+        if isinstance(house, SimHarness):  # in virtual time
             assert loop.time() - started < 10
         ended = await engine.inspect(key)
         assert (ended.state, ended.exit_code, ended.oom_killed) == ("exited", 137, False)
@@ -239,25 +241,25 @@ def test_stop_kills_after_grace_period(house: House) -> None:
 
 
 @pytest.mark.parametrize(("persona", "code"), [("job", 0), ("crash", 3)])
-def test_exit_codes(house: House, persona: str, code: int) -> None:
+def test_exit_codes(house: EngineHarness, persona: str, code: int) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, persona)
-        ended = await reaches(engine, key, state="exited")
+        ended = await wait_for_state(engine, key, state="exited")
         assert (ended.exit_code, ended.pid, ended.error, ended.oom_killed) == (code, 0, "", False)
 
     house.run(scenario)
 
 
-def test_oom_kill_is_reported(house: House) -> None:
+def test_oom_kill_is_reported(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "hungry")
-        ended = await reaches(engine, key, state="exited")
+        ended = await wait_for_state(engine, key, state="exited")
         assert (ended.exit_code, ended.oom_killed) == (137, True)
 
     house.run(scenario)
 
 
-def test_failed_start_reports_reason_and_stays_created(house: House) -> None:
+def test_failed_start_reports_reason_and_stays_created(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await engine.create("c1", house.body("broken"))
         with pytest.raises(EngineError, match="OCI runtime create failed") as refused:
@@ -274,7 +276,7 @@ def test_failed_start_reports_reason_and_stays_created(house: House) -> None:
     house.run(scenario)
 
 
-def test_host_ports_are_reported_while_it_runs(house: House) -> None:
+def test_host_ports_are_reported_while_it_runs(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         config = {
             "ExposedPorts": {"80/tcp": {}, "53/udp": {}},
@@ -301,7 +303,7 @@ def test_host_ports_are_reported_while_it_runs(house: House) -> None:
 
 
 @pytest.mark.parametrize("start", [True, False])
-def test_remove_by_force(house: House, start: bool) -> None:
+def test_remove_by_force(house: EngineHarness, start: bool) -> None:
     async def scenario(engine: Engine) -> None:
         key = await engine.create("c1", house.body("stubborn"))
         if start:
@@ -316,7 +318,7 @@ def test_remove_by_force(house: House, start: bool) -> None:
     house.run(scenario)
 
 
-def test_concurrent_removal(house: House) -> None:
+def test_concurrent_removal(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "stubborn")
         await asyncio.gather(*(engine.remove(key) for _ in range(4)))
@@ -329,7 +331,7 @@ async def _empty(engine: Engine) -> bool:
     return not await engine.containers([])
 
 
-def test_anonymous_volumes_are_removed_with_container(house: House) -> None:
+def test_anonymous_volumes_are_removed_with_container(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, Volumes={"/data": {}})
         assert house.volumes() == 1
@@ -342,11 +344,11 @@ def test_anonymous_volumes_are_removed_with_container(house: House) -> None:
 # ------------------------------------------------------------ health
 
 
-def test_becomes_healthy(house: House) -> None:
+def test_becomes_healthy(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "probed")
         assert (await engine.inspect(key)).health in ("starting", "healthy")
-        seen = await reaches(engine, key, health="healthy")
+        seen = await wait_for_state(engine, key, health="healthy")
         assert seen.state == "running"
         assert "fine" in seen.health_log
         await engine.stop(key, 5)
@@ -355,19 +357,19 @@ def test_becomes_healthy(house: House) -> None:
     house.run(scenario)
 
 
-def test_becomes_unhealthy(house: House) -> None:
+def test_becomes_unhealthy(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             key = await launch(engine, house, "sick")
-            sick = await reaches(engine, key, health="unhealthy")
+            sick = await wait_for_state(engine, key, health="unhealthy")
             assert sick.state == "running"
             assert "check failed" in sick.health_log
-            await until(lambda: _told(seen, key, ["create", "start", "health_status"]))
+            await until(lambda: _has_events(seen, key, ["create", "start", "health_status"]))
 
     house.run(scenario)
 
 
-async def _told(seen: list[Any], key: str, actions: list[str]) -> bool:
+async def _has_events(seen: list[Any], key: str, actions: list[str]) -> bool:
     return actions_of(seen, key)[: len(actions)] == actions
 
 
@@ -378,35 +380,35 @@ def actions_of(seen: list[Any], key: str) -> list[str]:
 # ------------------------------------------------------------ events
 
 
-def test_lifecycle_events_are_ordered(house: House) -> None:
+def test_lifecycle_events_are_ordered(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             job = await launch(engine, house, "job")
             served = await launch(engine, house, "serve", "c2")
-            await reaches(engine, job, state="exited")
+            await wait_for_state(engine, job, state="exited")
             await engine.remove(job)
             await engine.remove(served)
             life = ["create", "start", "die", "destroy"]
-            await until(lambda: _told(seen, job, life))
-            await until(lambda: _told(seen, served, life))
+            await until(lambda: _has_events(seen, job, life))
+            await until(lambda: _has_events(seen, served, life))
             assert all(item.labels["k"] == "v" for item in seen)
             assert actions_of(seen, job) == actions_of(seen, served) == life
 
     house.run(scenario)
 
 
-def test_killed_container_emits_event(house: House) -> None:
+def test_killed_container_emits_event(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:
             key = await launch(engine, house)
             house.kill_container(key)
-            await until(lambda: _told(seen, key, ["create", "start", "die"]))
+            await until(lambda: _has_events(seen, key, ["create", "start", "die"]))
             assert (await engine.inspect(key)).exit_code == 137
 
     house.run(scenario)
 
 
-def test_state_is_current_when_event_arrives(house: House) -> None:
+def test_state_is_current_when_event_arrives(house: EngineHarness) -> None:
     """A read after an event reflects that event: the adapter returns no stale cached state."""
 
     async def scenario(engine: Engine) -> None:
@@ -414,25 +416,25 @@ def test_state_is_current_when_event_arrives(house: House) -> None:
             key = await launch(engine, house)
             await engine.containers(["k=v"])
             house.kill_container(key)
-            await until(lambda: _told(seen, key, ["create", "start", "die"]))
+            await until(lambda: _has_events(seen, key, ["create", "start", "die"]))
             (one,) = await engine.containers(["k=v"])
             assert (one.state, one.exit_code) == ("exited", 137)
 
     house.run(scenario)
 
 
-def test_event_subscribers_are_released(house: House) -> None:
+def test_event_subscribers_are_released(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as one, watching(engine, house) as two:
             key = await launch(engine, house)
             for seen in (one, two):
-                await until(lambda seen=seen: _told(seen, key, ["create", "start"]))
-        await until(lambda: _at_rest(house))
+                await until(lambda seen=seen: _has_events(seen, key, ["create", "start"]))
+        await until(lambda: _is_idle(house))
 
     house.run(scenario)
 
 
-async def _at_rest(house: House) -> bool:
+async def _is_idle(house: EngineHarness) -> bool:
     return house.under_way() == 0
 
 
@@ -443,7 +445,7 @@ async def read(engine: Engine, key: str, **query: Any) -> list[tuple[str, bytes]
     return [(frame.stream, frame.data) async for frame in engine.logs(key, LogQuery(**query))]
 
 
-def test_logs_by_stream_and_tail(house: House) -> None:
+def test_logs_by_stream_and_tail(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "talker")
         await until(lambda: _has_lines(engine, key, 3))
@@ -465,7 +467,7 @@ async def _has_lines(engine: Engine, key: str, count: int) -> bool:
     return len(await read(engine, key)) >= count
 
 
-def test_logs_since_and_timestamps(house: House) -> None:
+def test_logs_since_and_timestamps(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "talker")
         await until(lambda: _has_lines(engine, key, 3))
@@ -484,7 +486,7 @@ def test_logs_since_and_timestamps(house: House) -> None:
     house.run(scenario)
 
 
-def test_followed_logs_end_with_the_container(house: House) -> None:
+def test_followed_logs_end_with_the_container(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "talker")
         following = asyncio.create_task(read(engine, key, follow=True))
@@ -499,7 +501,7 @@ def test_followed_logs_end_with_the_container(house: House) -> None:
     house.run(scenario)
 
 
-def test_followed_logs_fail_when_engine_dies(house: House) -> None:
+def test_followed_logs_fail_when_engine_dies(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         following = asyncio.create_task(read(engine, key, follow=True))
@@ -516,7 +518,7 @@ def test_followed_logs_fail_when_engine_dies(house: House) -> None:
 # ------------------------------------------------------------ pull
 
 
-def test_a_missing_image_cannot_be_pulled(house: House) -> None:
+def test_a_missing_image_cannot_be_pulled(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=house.missing.rpartition(":")[0]) as refused:
             await engine.pull(house.missing)
@@ -526,7 +528,7 @@ def test_a_missing_image_cannot_be_pulled(house: House) -> None:
     house.run(scenario)
 
 
-def test_registry_outage_is_not_an_engine_outage(house: House) -> None:
+def test_registry_outage_is_not_an_engine_outage(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         with pytest.raises(EngineError, match=f"{house.unreachable} .*connection refused") as refused:
             await engine.pull(house.unreachable)
@@ -535,23 +537,23 @@ def test_registry_outage_is_not_an_engine_outage(house: House) -> None:
     house.run(scenario)
 
 
-def test_cancelled_pull_ends(house: House) -> None:
+def test_cancelled_pull_ends(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
-        if isinstance(house, Simulated):
+        if isinstance(house, SimHarness):
             house.daemon.pull_time = (30, 60)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(engine.pull(house.slow), 0.5)
-        await until(lambda: _at_rest(house))
-        if isinstance(house, Simulated):
+        await until(lambda: _is_idle(house))
+        if isinstance(house, SimHarness):
             await asyncio.sleep(100)
         assert not await engine.has_image(house.slow)
 
     house.run(scenario)
 
 
-def test_pull_fails_when_engine_dies(house: House) -> None:
+def test_pull_fails_when_engine_dies(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
-        if isinstance(house, Simulated):
+        if isinstance(house, SimHarness):
             house.daemon.pull_time = (30, 60)
         pulling = asyncio.create_task(engine.pull(house.slow))
         await asyncio.sleep(0.5)
@@ -566,7 +568,7 @@ def test_pull_fails_when_engine_dies(house: House) -> None:
 # ------------------------------------------------------------ Engine unavailable
 
 
-async def asks(engine: Engine, key: str, image: str) -> list[BaseException | Any]:
+async def call_every_method(engine: Engine, key: str, image: str) -> list[BaseException | Any]:
     """Call every method and return the results or exceptions."""
 
     async def first(stream: AsyncIterator[Any]) -> Any:
@@ -582,12 +584,12 @@ async def asks(engine: Engine, key: str, image: str) -> list[BaseException | Any
     )  # fmt: skip
 
 
-def test_every_method_reports_engine_unavailable(house: House) -> None:
+def test_every_method_reports_engine_unavailable(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         before = await engine.inspect(key)
         house.kill()
-        for answer in await asyncio.wait_for(asks(engine, key, house.image), 10):
+        for answer in await asyncio.wait_for(call_every_method(engine, key, house.image), 10):
             assert isinstance(answer, EngineUnavailableError)
             assert "container engine" in str(answer)
             assert "is not responding" in str(answer)
@@ -598,7 +600,7 @@ def test_every_method_reports_engine_unavailable(house: House) -> None:
     house.run(scenario)
 
 
-def test_engine_crash_ends_events_and_keeps_containers(house: House) -> None:
+def test_engine_crash_ends_events_and_keeps_containers(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         config = {
             "ExposedPorts": {"80/tcp": {}},
@@ -607,7 +609,7 @@ def test_engine_crash_ends_events_and_keeps_containers(house: House) -> None:
         served = await launch(engine, house, **config)
         done = await launch(engine, house, "crash", "c2")
         idle = await engine.create("c3", house.body("serve"))
-        await reaches(engine, done, state="exited")
+        await wait_for_state(engine, done, state="exited")
         before = {item.id: item for item in await engine.containers(["k=v"])}
         async with watching(engine, house) as seen:
             house.kill()
@@ -619,7 +621,7 @@ def test_engine_crash_ends_events_and_keeps_containers(house: House) -> None:
         assert set(after) == {served, done, idle}
         async with watching(engine, house) as seen:
             await engine.stop(served, 5)
-            await until(lambda: _told(seen, served, ["die"]))
+            await until(lambda: _has_events(seen, served, ["die"]))
         assert (await engine.inspect(served)).exit_code == 0
 
     house.run(scenario)
@@ -629,7 +631,7 @@ async def _ended(seen: list[Any]) -> bool:
     return bool(seen) and isinstance(seen[-1], EngineError)
 
 
-def test_pending_stop_fails_when_engine_dies(house: House) -> None:
+def test_pending_stop_fails_when_engine_dies(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house, "stubborn")
         await asyncio.sleep(0.3)
@@ -643,11 +645,11 @@ def test_pending_stop_fails_when_engine_dies(house: House) -> None:
     house.run(scenario)
 
 
-def test_hung_engine_blocks_only_its_callers(house: House) -> None:
+def test_hung_engine_blocks_only_its_callers(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         house.freeze()
-        answers = asyncio.create_task(asks(engine, key, house.image))
+        answers = asyncio.create_task(call_every_method(engine, key, house.image))
         await asyncio.sleep(0.5)
         assert not answers.done()
         answers.cancel()
@@ -657,12 +659,12 @@ def test_hung_engine_blocks_only_its_callers(house: House) -> None:
                 await asyncio.wait_for(ask, 0.1)
         house.thaw()
         assert await engine.info()
-        await until(lambda: _at_rest(house))
+        await until(lambda: _is_idle(house))
 
     house.run(scenario)
 
 
-def test_hung_engine_answers_after_resuming(house: House) -> None:
+def test_hung_engine_answers_after_resuming(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         key = await launch(engine, house)
         house.freeze()
@@ -675,7 +677,7 @@ def test_hung_engine_answers_after_resuming(house: House) -> None:
     house.run(scenario)
 
 
-def test_cancelled_request_may_still_take_effect(house: House) -> None:
+def test_cancelled_request_may_still_take_effect(house: EngineHarness) -> None:
     """A retry must expect a conflict with the cancelled attempt."""
 
     async def scenario(engine: Engine) -> None:
@@ -683,10 +685,10 @@ def test_cancelled_request_may_still_take_effect(house: House) -> None:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(engine.create("c1", house.body("serve")), 0.3)
         house.thaw()
-        await until(lambda: _made(engine))
+        await until(lambda: _was_created(engine))
 
     house.run(scenario)
 
 
-async def _made(engine: Engine) -> bool:
+async def _was_created(engine: Engine) -> bool:
     return [item.name for item in await engine.containers([])] == ["c1"]

@@ -23,8 +23,8 @@ from tests.contracts.spoofer import NOBODY, process, send
 
 pytestmark = pytest.mark.root
 
-VNI, PORT, SEALED = 4097, 4789, 4790
-ONE, TWO, STRANGER = ("10.99.0.1", "fd99::1"), ("10.99.0.2", "fd99::2"), ("10.99.0.66", "fd99::66")
+VNI, PORT, ENCRYPTED_PORT = 4097, 4789, 4790
+ONE, TWO, NON_MEMBER = ("10.99.0.1", "fd99::1"), ("10.99.0.2", "fd99::2"), ("10.99.0.66", "fd99::66")
 INSIDE = "172.31.7.2"
 OTHERS = """
 table ip filter {
@@ -69,7 +69,7 @@ class Member:
             made.send(frame(word)[8:])
 
 
-class Ear:
+class Capture:
     """Captures the frames that a member's VXLAN devices decapsulate."""
 
     def __init__(self, member: Member) -> None:
@@ -102,7 +102,7 @@ def lab() -> Iterator[Lab]:
         made.bridge("under")
         made.one, made.two = Member(made, "one", ONE, TWO), Member(made, "two", TWO, ONE)
         made.stranger = made.space("stranger")
-        made.plug(made.stranger, "eth0", "under", f"{STRANGER[0]}/24", f"{STRANGER[1]}/64")
+        made.plug(made.stranger, "eth0", "under", f"{NON_MEMBER[0]}/24", f"{NON_MEMBER[1]}/64")
         made.behind = made.space("behind")
         one, behind = made.name(made.one.space), made.name(made.behind)
         ip(f"-n {one} link add docker0 type veth peer name eth0 netns {behind}")
@@ -112,7 +112,7 @@ def lab() -> Iterator[Lab]:
         ip(f"-n {behind} link set eth0 up")
         ip(f"-n {behind} route add default via 172.31.7.1")
         run_in_netns(made.one.space, open_forwarding)
-        made.ears = {"one": Ear(made.one), "two": Ear(made.two)}
+        made.ears = {"one": Capture(made.one), "two": Capture(made.two)}
         yield made
         for ear in made.ears.values():
             for one in ear.sockets:
@@ -248,23 +248,25 @@ def test_the_reverse_path_is_looked_up_in_prerouting_only() -> None:
 async def test_encrypted_port_drops_inbound_cleartext(guard: NftFirewall, lab: Lab) -> None:
     """This applies to members too. tests/uml checks that encrypted traffic passes, which needs IPsec."""
     with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
-        ear.bind(("", SEALED))
+        ear.bind(("", ENCRYPTED_PORT))
         ear.settimeout(10)
         await guard.apply(BOTH)
-        forge(lab.two.space, ONE[0], b"plain", port=SEALED)
+        forge(lab.two.space, ONE[0], b"plain", port=ENCRYPTED_PORT)
         assert ear.recv(100) == b"plain", "it is no port of ours on a node without encrypted networks"
-        await guard.apply(replace(BOTH, sealed=SEALED))
-        forge(lab.two.space, ONE[0], b"forged", port=SEALED)
-        assert process(lab.one.space, TWO[0], SEALED, b"x") == "Operation not permitted"
+        await guard.apply(replace(BOTH, sealed=ENCRYPTED_PORT))
+        forge(lab.two.space, ONE[0], b"forged", port=ENCRYPTED_PORT)
+        assert process(lab.one.space, TWO[0], ENCRYPTED_PORT, b"x") == "Operation not permitted"
         await guard.apply(BOTH)
-        forge(lab.two.space, ONE[0], b"last", port=SEALED)
+        forge(lab.two.space, ONE[0], b"last", port=ENCRYPTED_PORT)
         assert ear.recv(100) == b"last"
 
 
 async def test_encrypted_port_drops_outbound_cleartext(guard: NftFirewall, lab: Lab) -> None:
     """Even the VXLAN device must not send cleartext, for example after the IPsec policies are flushed."""
     one, network = lab.name(lab.one.space), lab.name(lab.one.networks[0])
-    ip(f"-n {one} link add vxs type vxlan id 9 dstport {SEALED} local {ONE[0]} remote {TWO[0]} nolearning")
+    ip(
+        f"-n {one} link add vxs type vxlan id 9 dstport {ENCRYPTED_PORT} local {ONE[0]} remote {TWO[0]} nolearning"
+    )
     ip(f"-n {one} link set vxs netns {network}")
     ip(f"-n {network} link set vxs up")
     try:
@@ -272,21 +274,21 @@ async def test_encrypted_port_drops_outbound_cleartext(guard: NftFirewall, lab: 
             run_in_netns(lab.two.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear,
             run_in_netns(lab.one.networks[0], socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as device,
         ):
-            ear.bind(("", SEALED))
+            ear.bind(("", ENCRYPTED_PORT))
             ear.settimeout(10)
             device.bind(("vxs", 0))
             device.send(frame(b"before")[8:])
-            assert words(ear, b"before") == [], "nothing to guard against"
-            await guard.apply(replace(BOTH, sealed=SEALED))
+            assert payloads(ear, b"before") == [], "nothing to guard against"
+            await guard.apply(replace(BOTH, sealed=ENCRYPTED_PORT))
             device.send(frame(b"leaked")[8:])
             await guard.apply(BOTH)
             device.send(frame(b"last")[8:])
-            assert words(ear, b"last") == []
+            assert payloads(ear, b"last") == []
     finally:
         ip(f"-n {network} link del vxs")
 
 
-def words(ear: socket.socket, last: bytes) -> list[bytes]:
+def payloads(ear: socket.socket, last: bytes) -> list[bytes]:
     """Return the VXLAN payloads up to `last`, ignoring IPv6's own traffic on new links."""
     found: list[bytes] = []
     while last not in found:
@@ -301,9 +303,9 @@ async def test_other_ports_and_hosts_are_unaffected(guard: NftFirewall, lab: Lab
     with run_in_netns(lab.stranger, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", PORT))
         ear.settimeout(10)
-        assert process(lab.one.space, STRANGER[0], PORT, b"own") == "sent"
+        assert process(lab.one.space, NON_MEMBER[0], PORT, b"own") == "sent"
         assert ear.recv(100) == b"own"
-        forge(lab.behind, STRANGER[0], b"behind")
+        forge(lab.behind, NON_MEMBER[0], b"behind")
         assert ear.recv(100) == b"behind"
     with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", 4000))
@@ -313,7 +315,7 @@ async def test_other_ports_and_hosts_are_unaffected(guard: NftFirewall, lab: Lab
 
 
 async def test_members_are_added_and_removed(guard: NftFirewall, lab: Lab) -> None:
-    await guard.apply(replace(BOTH, peers=(*TWO, STRANGER[0])))
+    await guard.apply(replace(BOTH, peers=(*TWO, NON_MEMBER[0])))
     forge(lab.stranger, ONE[0], frame(b"welcome", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"welcome"]
     await guard.apply(BOTH)
@@ -321,21 +323,21 @@ async def test_members_are_added_and_removed(guard: NftFirewall, lab: Lab) -> No
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
-MEDDLERS = {
+DRIFTS = {
     "flushed": "flush ruleset", "deleted": "delete table inet swarmpy_guard",
     "emptied": "flush chain inet swarmpy_guard arriving",
-    "let in": f"add element inet swarmpy_guard peers4 {{ {STRANGER[0]} }}",
+    "let in": f"add element inet swarmpy_guard peers4 {{ {NON_MEMBER[0]} }}",
     "locked out": f"delete element inet swarmpy_guard peers4 {{ {TWO[0]} }}",
     "overruled": "insert rule inet swarmpy_guard leaving accept",
     "asleep": "add table inet swarmpy_guard { flags dormant; }",
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("how", MEDDLERS)
+@pytest.mark.parametrize("how", DRIFTS)
 async def test_drift_is_detected_and_repaired(guard: NftFirewall, lab: Lab, how: str) -> None:
     mark = await guard.apply(BOTH)
     assert await guard.observe() == mark
-    run_in_netns(lab.one.space, libnftables.run, MEDDLERS[how] + "\n")
+    run_in_netns(lab.one.space, libnftables.run, DRIFTS[how] + "\n")
     assert await guard.observe() != mark
     assert await guard.apply(BOTH) == mark == await guard.observe()
     assert await NftFirewall(lab.one.space).observe() == mark, "an agent that starts anew knows its own"
@@ -346,11 +348,11 @@ async def test_drift_is_detected_and_repaired(guard: NftFirewall, lab: Lab, how:
 
 
 async def test_other_tables_are_preserved_and_clear_leaves_nothing(guard: NftFirewall, lab: Lab) -> None:
-    before = quiet(rules(lab.one.space))
+    before = without_counters(rules(lab.one.space))
     assert "DOCKER-USER" in before
     assert "table inet admin" in before
     await guard.apply(BOTH)
-    held = quiet(rules(lab.one.space))
+    held = without_counters(rules(lab.one.space))
     assert held.startswith(before)
     assert "swarmpy_guard" in held.removeprefix(before)
     forge(lab.stranger, ONE[0], frame(b"forged", VNI + 4))
@@ -358,22 +360,22 @@ async def test_other_tables_are_preserved_and_clear_leaves_nothing(guard: NftFir
     await guard.clear()
     await guard.clear()
     assert await guard.observe() == ""
-    assert quiet(rules(lab.one.space)) == before
+    assert without_counters(rules(lab.one.space)) == before
 
 
-def quiet(text: str) -> str:
+def without_counters(text: str) -> str:
     """Strip counters from a ruleset."""
     return "\n".join(line.partition("counter packets")[0] for line in text.splitlines())
 
 
 async def test_invalid_address_never_reaches_a_rule(guard: NftFirewall, lab: Lab) -> None:
-    before = quiet(rules(lab.one.space))
+    before = without_counters(rules(lab.one.space))
     for wrong in (
         replace(BOTH, port=1 << 16), replace(BOTH, local="everybody")
     ):  # fmt: skip
         with pytest.raises(NetworkError):
             await guard.apply(wrong)
-    assert quiet(rules(lab.one.space)) == before
+    assert without_counters(rules(lab.one.space)) == before
 
 
 def test_invalid_peer_is_skipped(caplog: pytest.LogCaptureFixture) -> None:

@@ -24,8 +24,8 @@ from swarmpy.sim.runtime.trace import Trace
 from tests.contracts.netlab import Lab
 from tests.contracts.spoofer import send
 
-PORT, SEALED, OTHER = 4789, 4790, 4000
-NODE, MEMBER, STRANGER = "10.99.0.1", "10.99.0.2", "10.99.0.66"
+PORT, ENCRYPTED_PORT, OTHER = 4789, 4790, 4000
+NODE, MEMBER, NON_MEMBER = "10.99.0.1", "10.99.0.2", "10.99.0.66"
 TABLE = FirewallTable(local=NODE, port=PORT, peers=(MEMBER,))
 
 
@@ -68,10 +68,12 @@ class Real:
         self.lab = Lab()
         self.lab.bridge("under")
         self.spaces = {}
-        for name, address in (("node", NODE), ("member", MEMBER), ("stranger", STRANGER)):
+        for name, address in (("node", NODE), ("member", MEMBER), ("stranger", NON_MEMBER)):
             space = self.spaces[address] = self.lab.space(name)
             self.lab.plug(space, "eth0", "under", f"{address}/24")
-        self.ears = {port: run_in_netns(self.spaces[NODE], self._ear, port) for port in (PORT, SEALED, OTHER)}
+        self.ears = {
+            port: run_in_netns(self.spaces[NODE], self._ear, port) for port in (PORT, ENCRYPTED_PORT, OTHER)
+        }
 
     @staticmethod
     def _ear(port: int) -> socket.socket:
@@ -122,48 +124,51 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         made.close()
 
 
-def held(context: Site, scenario: Callable[[Firewall], Coroutine[Any, Any, None]]) -> None:
+def run_scenario(context: Site, scenario: Callable[[Firewall], Coroutine[Any, Any, None]]) -> None:
     context.play(scenario(context.guard()))
 
 
 def test_all_traffic_passes_without_firewall(site: Site) -> None:
-    assert site.admits(STRANGER, PORT)
-    assert site.admits(STRANGER, SEALED)
+    assert site.admits(NON_MEMBER, PORT)
+    assert site.admits(NON_MEMBER, ENCRYPTED_PORT)
     assert site.lets_process_speak(MEMBER, PORT)
 
 
 def test_only_members_are_admitted(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
         await guard.apply(TABLE)
-        assert (site.admits(MEMBER, PORT), site.admits(STRANGER, PORT)) == (True, False)
-        assert site.admits(STRANGER, SEALED), "no port of ours without encrypted networks"
-        await guard.apply(replace(TABLE, peers=(STRANGER,)))
-        assert (site.admits(MEMBER, PORT), site.admits(STRANGER, PORT)) == (False, True)
+        assert (site.admits(MEMBER, PORT), site.admits(NON_MEMBER, PORT)) == (True, False)
+        assert site.admits(NON_MEMBER, ENCRYPTED_PORT), "no port of ours without encrypted networks"
+        await guard.apply(replace(TABLE, peers=(NON_MEMBER,)))
+        assert (site.admits(MEMBER, PORT), site.admits(NON_MEMBER, PORT)) == (False, True)
         await guard.apply(replace(TABLE, peers=()))
-        assert (site.admits(MEMBER, PORT), site.admits(STRANGER, PORT)) == (False, False)
+        assert (site.admits(MEMBER, PORT), site.admits(NON_MEMBER, PORT)) == (False, False)
 
-    held(site, scenario)
+    run_scenario(site, scenario)
 
 
 def test_processes_can_send_only_to_non_members(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
-        await guard.apply(replace(TABLE, sealed=SEALED))
+        await guard.apply(replace(TABLE, sealed=ENCRYPTED_PORT))
         assert not site.lets_process_speak(MEMBER, PORT)
-        assert not site.lets_process_speak(MEMBER, SEALED)
+        assert not site.lets_process_speak(MEMBER, ENCRYPTED_PORT)
         assert not site.lets_process_speak(NODE, PORT)
         assert site.lets_process_speak(MEMBER, OTHER)
-        assert site.lets_process_speak(STRANGER, PORT)
+        assert site.lets_process_speak(NON_MEMBER, PORT)
 
-    held(site, scenario)
+    run_scenario(site, scenario)
 
 
 def test_encrypted_port_drops_cleartext(site: Site) -> None:
     async def scenario(guard: Firewall) -> None:
-        await guard.apply(replace(TABLE, sealed=SEALED))
-        assert (site.admits(MEMBER, SEALED), site.admits(STRANGER, SEALED)) == (False, False)
+        await guard.apply(replace(TABLE, sealed=ENCRYPTED_PORT))
+        assert (site.admits(MEMBER, ENCRYPTED_PORT), site.admits(NON_MEMBER, ENCRYPTED_PORT)) == (
+            False,
+            False,
+        )
         assert site.admits(MEMBER, PORT)
 
-    held(site, scenario)
+    run_scenario(site, scenario)
 
 
 def test_fingerprints(site: Site) -> None:
@@ -177,11 +182,11 @@ def test_fingerprints(site: Site) -> None:
         assert await guard.apply(TABLE) == mark
         site.flush()
         assert await guard.observe() == ""
-        assert site.admits(STRANGER, PORT)
+        assert site.admits(NON_MEMBER, PORT)
         assert await guard.apply(TABLE) == mark == await guard.observe()
-        assert not site.admits(STRANGER, PORT)
+        assert not site.admits(NON_MEMBER, PORT)
 
-    held(site, scenario)
+    run_scenario(site, scenario)
 
 
 def test_clear(site: Site) -> None:
@@ -191,7 +196,7 @@ def test_clear(site: Site) -> None:
         await guard.clear()
         await guard.clear()
         assert await guard.observe() == ""
-        assert site.admits(STRANGER, PORT)
+        assert site.admits(NON_MEMBER, PORT)
         assert site.lets_process_speak(MEMBER, PORT)
 
-    held(site, scenario)
+    run_scenario(site, scenario)

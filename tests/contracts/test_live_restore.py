@@ -26,7 +26,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.template import NodeContext
 from swarmpy.sim.fakes.mounts import SimMounts
 from tests.agent.stubs import NullTaskNetwork
-from tests.contracts.engines import Real, until
+from tests.contracts.engines import RealHarness, until
 
 pytestmark = pytest.mark.lab
 
@@ -43,7 +43,7 @@ def task(key: str, image: str) -> AssignedTask:
 class Node:
     """A worker and its status reports."""
 
-    def __init__(self, house: Real, folder: Path) -> None:
+    def __init__(self, house: RealHarness, folder: Path) -> None:
         self.engine = DockerEngine(house.private.url)
         self.said: list[tuple[str, str]] = []
         self.disk = FileDisk(folder)
@@ -65,7 +65,7 @@ class Node:
 
 
 @asynccontextmanager
-async def working(house: Real, directory: Path) -> AsyncIterator[Node]:
+async def working(house: RealHarness, directory: Path) -> AsyncIterator[Node]:
     node = Node(house, directory)
     node.worker.restore(journal.load(node.disk))
     running = asyncio.create_task(node.worker.run())
@@ -77,7 +77,7 @@ async def working(house: Real, directory: Path) -> AsyncIterator[Node]:
         await node.engine.close()
 
 
-async def test_the_engine_is_killed_and_comes_back(house: Real, tmp_path: Path) -> None:
+async def test_the_engine_is_killed_and_comes_back(house: RealHarness, tmp_path: Path) -> None:
     tasks = (task("stays", house.image), task("ends", house.image))
     async with working(house, tmp_path) as node:
         node.worker.assign(Assignments(seq=1, full=True, tasks=tasks))
@@ -102,7 +102,7 @@ async def test_the_engine_is_killed_and_comes_back(house: Real, tmp_path: Path) 
             await node.reaches("stays", "failed")
 
 
-async def test_engine_and_agent_are_killed_together(house: Real, tmp_path: Path) -> None:
+async def test_engine_and_agent_are_killed_together(house: RealHarness, tmp_path: Path) -> None:
     async with working(house, tmp_path) as node:
         node.worker.assign(Assignments(seq=1, full=True, tasks=(task("t1", house.image),)))
         await node.reaches("t1", "running")
@@ -126,7 +126,7 @@ async def test_engine_and_agent_are_killed_together(house: Real, tmp_path: Path)
 
 
 async def test_health_checks_continue_after_engine_restart(
-    house: Real, monkeypatch: pytest.MonkeyPatch
+    house: RealHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Engines before 23 stop running them, which would leave a starting task stuck."""
     monkeypatch.setattr(healthchecks, "POLL_INTERVAL", 0.2)
@@ -162,7 +162,7 @@ async def test_health_checks_continue_after_engine_restart(
     await engine.close()
 
 
-async def test_the_engine_hangs(house: Real, tmp_path: Path) -> None:
+async def test_the_engine_hangs(house: RealHarness, tmp_path: Path) -> None:
     async with working(house, tmp_path) as node:
         node.worker.assign(Assignments(seq=1, full=True, tasks=(task("t1", house.image),)))
         await node.reaches("t1", "running")

@@ -20,13 +20,13 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, conflicts, libnftables
 from swarmpy.adapters.nftables.mesh_rules import INNER
 from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable
-from tests.contracts.netlab import Lab, call, connect, datagrams, ip, raw_sctp, say, sctp_init
+from tests.contracts.netlab import Lab, call, connect, exchange, ip, raw_sctp, sctp_init, udp_socket
 
 pytestmark = pytest.mark.root
 
 OUTSIDE = "10.99.0.200"
 BACKENDS = ("10.60.0.11", "10.60.0.12")
-PORT, SNAT, ONE, NOBODY = 8080, 8081, 8082, 8083
+PORT, SNAT, ONE, NO_BACKENDS_PORT = 8080, 8081, 8082, 8083
 """Published ports: plain; with SNAT; bound to one address; without backends."""
 SECOND = "10.99.0.101"
 """Another address of the first node."""
@@ -50,15 +50,15 @@ class Node:
             ports=(
                 MeshPort("tcp", PORT, 80, BACKENDS), MeshPort("udp", PORT, 80, BACKENDS),
                 MeshPort("tcp", SNAT, 80, BACKENDS, snat=True), MeshPort("tcp", ONE, 80, BACKENDS),
-                MeshPort("tcp", NOBODY, 80, ()), MeshPort("sctp", PORT, 80, BACKENDS),
+                MeshPort("tcp", NO_BACKENDS_PORT, 80, ()), MeshPort("sctp", PORT, 80, BACKENDS),
             ),
-            hosts=(("tcp", PORT, ""), ("udp", PORT, ""), ("tcp", SNAT, ""), ("tcp", NOBODY, ""), ("sctp", PORT, ""),
+            hosts=(("tcp", PORT, ""), ("udp", PORT, ""), ("tcp", SNAT, ""), ("tcp", NO_BACKENDS_PORT, ""), ("sctp", PORT, ""),
                    ("tcp", ONE, SECOND)),
         )  # fmt: skip
 
 
 @contextmanager
-def whole() -> Iterator[Lab]:
+def build_lab() -> Iterator[Lab]:
     """Build the nodes, backends and clients."""
     made = Lab()
     try:
@@ -83,7 +83,7 @@ def whole() -> Iterator[Lab]:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with whole() as made:
+    with build_lab() as made:
         yield made
 
 
@@ -130,7 +130,7 @@ async def test_udp(mesh: Lab) -> None:
     for node in mesh.nodes:
         seen = set()
         for _ in range(4):
-            with datagrams(mesh.outside, node.address, PORT) as made:
+            with udp_socket(mesh.outside, node.address, PORT) as made:
                 made.send(b"x")
                 seen.add(tuple(made.recv(100).decode().split()))
         assert seen == {(address, OUTSIDE) for address in BACKENDS}
@@ -166,7 +166,7 @@ async def test_local_resolver_keeps_its_port(mesh: Lab) -> None:
     with run_in_netns(space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
         own.bind(("127.0.0.53", PORT))
         own.settimeout(1)
-        with datagrams(space, "127.0.0.53", PORT) as made:
+        with udp_socket(space, "127.0.0.53", PORT) as made:
             made.send(b"x")
             assert own.recv(100) == b"x"
 
@@ -184,7 +184,7 @@ async def test_same_client_address_and_port_through_two_nodes(mesh: Lab) -> None
     opened = [connect(mesh.outside, node.address, PORT, source=(OUTSIDE, 45557)) for node in mesh.nodes]
     try:
         assert [(who, seen) for _, who, seen in opened] == [(BACKENDS[0], OUTSIDE)] * 3
-        assert [say(connection) for connection, *_ in opened] == [BACKENDS[0]] * 3
+        assert [exchange(connection) for connection, *_ in opened] == [BACKENDS[0]] * 3
     finally:
         for connection, *_ in opened:
             connection.close()
@@ -225,7 +225,7 @@ async def test_address_binding_cannot_be_bypassed_via_veth(mesh: Lab) -> None:
 
 
 async def test_connections_are_refused_immediately(mesh: Lab) -> None:
-    for port in (NOBODY, PORT + 99):
+    for port in (NO_BACKENDS_PORT, PORT + 99):
         with pytest.raises(ConnectionRefusedError):
             call(mesh.outside, mesh.nodes[2].address, port, timeout=1)
 
@@ -233,10 +233,10 @@ async def test_connections_are_refused_immediately(mesh: Lab) -> None:
 async def test_backend_changes_cause_no_failed_connections(mesh: Lab) -> None:
     node = mesh.nodes[0]
     opened = connect(mesh.outside, node.address, PORT)[0]
-    flow = datagrams(mesh.outside, node.address, PORT)
+    flow = udp_socket(mesh.outside, node.address, PORT)
     with opened, flow:
         flow.send(b"x")
-        held, had = say(opened), flow.recv(100).decode().split()[0]
+        held, had = exchange(opened), flow.recv(100).decode().split()[0]
         table = node.table
         for wanted in (
             (BACKENDS[0],),
@@ -249,7 +249,7 @@ async def test_backend_changes_cause_no_failed_connections(mesh: Lab) -> None:
             print_of = await node.mesh.apply(changed, table)
             assert await node.mesh.observe() == print_of
             assert {call(mesh.outside, node.address, PORT)[0] for _ in range(2)} == set(wanted)
-            assert say(opened) == held
+            assert exchange(opened) == held
             flow.send(b"x")
             assert flow.recv(100).decode().split()[0] in wanted
             table = changed
@@ -268,7 +268,7 @@ async def test_per_backend_target_port(mesh: Lab) -> None:
 
     before, after = table(80, first), table(81, first, second, elsewhere=((first, 80),))
     await node.mesh.apply(before, node.table)
-    with datagrams(mesh.outside, node.address, PORT) as flow:
+    with udp_socket(mesh.outside, node.address, PORT) as flow:
         flow.send(b"x")
         assert flow.recv(100).decode().split()[0] == first
         await node.mesh.apply(after, before)
@@ -284,7 +284,7 @@ async def test_a_port_is_published_and_withdrawn(mesh: Lab) -> None:
     await node.mesh.apply(less, node.table)
     with pytest.raises(ConnectionRefusedError):
         call(mesh.outside, node.address, PORT)
-    with datagrams(mesh.outside, node.address, PORT) as made:
+    with udp_socket(mesh.outside, node.address, PORT) as made:
         made.send(b"x")
         assert made.recv(100)
         without = replace(less, ports=less.ports[1:], hosts=less.hosts[1:])
@@ -342,7 +342,7 @@ async def test_container_cannot_use_node_as_gateway(mesh: Lab) -> None:
         ip(f"-n {mesh.name(backend)} route del {OUTSIDE}/32")
 
 
-HOST_DAMAGE = (
+HOST_DRIFTS = (
     "nft flush ruleset",
     "nft delete element inet swarmpy_mesh pub { tcp . 8080 }",
     "nft flush chain inet swarmpy_mesh enter",
@@ -350,7 +350,7 @@ HOST_DAMAGE = (
     "ip link set gwi down",
     "sysctl -qw net.ipv4.conf.gwi.route_localnet=0",
 )
-INNER_DAMAGE = (
+INGRESS_DRIFTS = (
     "nft flush ruleset",
     "nft flush chain inet swarmpy_mesh tcp_8080",
     "ip route del default",
@@ -361,7 +361,7 @@ INNER_DAMAGE = (
 
 @pytest.mark.parametrize(
     ("place", "damage"),
-    [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
+    [*(("space", item) for item in HOST_DRIFTS), *(("ingress", item) for item in INGRESS_DRIFTS)],
 )
 async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
@@ -376,7 +376,7 @@ async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str
     assert call(node.space, "127.0.0.1", PORT)[1] == node.own
 
 
-RETURN_DAMAGE = (
+RETURN_DRIFTS = (
     "nft flush ruleset",
     "ip rule del pref 20000",
     "ip route flush table 1392508929",
@@ -409,7 +409,7 @@ async def test_attached_container_is_not_drift(mesh: Lab) -> None:
     assert await node.mesh.observe() == print_of
 
 
-@pytest.mark.parametrize("damage", RETURN_DAMAGE)
+@pytest.mark.parametrize("damage", RETURN_DRIFTS)
 async def test_return_path_drift_is_detected_and_repaired(mesh: Lab, damage: str) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, BACKENDS[0])
     print_of = await balancer.observe(backend)

@@ -18,9 +18,9 @@ from swarmpy.adapters.linux import routes
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable
-from tests.contracts.crash_points import die_everywhere
-from tests.contracts.netlab import Lab, call, datagrams, ip
-from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, forwarding, repair, run_in, whole
+from tests.contracts.crash_points import crash_at_every_step
+from tests.contracts.netlab import Lab, call, ip, udp_socket
+from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, build_lab, forwarding, repair, run_in
 
 pytestmark = pytest.mark.root
 
@@ -30,7 +30,7 @@ FORMER_PORT = 8090
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with whole() as made:
+    with build_lab() as made:
         node = made.nodes[0]
         asyncio.run(repair(made))
         ip(f"-n {made.name(node.ingress)} address add {FORMER_OWN}/24 dev br0")
@@ -40,7 +40,7 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-async def bring(node: Node, table: MeshTable | None, before: MeshTable | None = None) -> str:
+async def apply_as_new_agent(node: Node, table: MeshTable | None, before: MeshTable | None = None) -> str:
     """Apply `table`, or clear the mesh, as a newly started agent."""
     mesh = NftMesh(lambda _: node.ingress, node.space, libnftables.run)  # patched during crash injection
     if table:
@@ -87,16 +87,16 @@ async def test_crash_at_every_step(lab: Lab, what: str, steps: int, then: str) -
         (("tcp", PORT, ""), ("udp", PORT, "")),
     )  # fmt: skip
     start, end = {"make": (None, wanted), "change": (former, wanted), "clear": (wanted, None)}[what]
-    await bring(node, None)
-    mark, right = await bring(node, wanted), rules(node)
-    flow = datagrams(client, HOST, PORT)
+    await apply_as_new_agent(node, None)
+    mark, right = await apply_as_new_agent(node, wanted), rules(node)
+    flow = udp_socket(client, HOST, PORT)
 
     def backend() -> str:
         flow.send(b"x")
         return flow.recv(100).decode().split()[0]
 
     async def before() -> None:
-        await bring(node, start)
+        await apply_as_new_agent(node, start)
         if start:
             assert backend() == (OLD[0] if start == former else OLD[1])
             return
@@ -120,4 +120,4 @@ async def test_crash_at_every_step(lab: Lab, what: str, steps: int, then: str) -
             call(client, HOST, FORMER_PORT)
 
     with flow:
-        assert await die_everywhere(before, lambda: bring(node, end, start), after) >= steps
+        assert await crash_at_every_step(before, lambda: apply_as_new_agent(node, end, start), after) >= steps

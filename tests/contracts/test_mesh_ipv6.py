@@ -19,14 +19,14 @@ from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable, Return, SandboxTable
-from tests.contracts.netlab import Lab, call, connect, datagrams, ip, say
+from tests.contracts.netlab import Lab, call, connect, exchange, ip, udp_socket
 
 pytestmark = pytest.mark.root
 
 OUTSIDE, FAR, ROUTER = "2001:db8::200", "2001:db8:f::2", "2001:db8::fe"
 OLD = ("10.60.0.11", "10.60.0.12")
 BACKENDS = ("fd60::11", "fd60::12")
-PORT, SNAT, ONE, LOOP, NOBODY = 8080, 8081, 8082, 8083, 8084
+PORT, SNAT, ONE, LOOP, NO_BACKENDS_PORT = 8080, 8081, 8082, 8083, 8084
 """Published ports: plain; with SNAT; bound to one address; bound to ::1; without an IPv6 backend."""
 SECOND = "2001:db8::101"
 LONG = "x" * 20_000
@@ -53,15 +53,15 @@ class Node:
             ports=(
                 MeshPort("tcp", PORT, 80, both), MeshPort("udp", PORT, 80, both), MeshPort("sctp", PORT, 80, both),
                 MeshPort("tcp", SNAT, 80, both, snat=True), MeshPort("tcp", ONE, 80, both),
-                MeshPort("tcp", LOOP, 80, both), MeshPort("tcp", NOBODY, 80, OLD),
+                MeshPort("tcp", LOOP, 80, both), MeshPort("tcp", NO_BACKENDS_PORT, 80, OLD),
             ),
             hosts=(*((protocol, PORT, "") for protocol in ("tcp", "udp", "sctp")), ("tcp", SNAT, ""),
-                   ("tcp", NOBODY, ""), ("tcp", ONE, SECOND), ("tcp", LOOP, "::1")),
+                   ("tcp", NO_BACKENDS_PORT, ""), ("tcp", ONE, SECOND), ("tcp", LOOP, "::1")),
         )  # fmt: skip
 
 
 @contextmanager
-def whole() -> Iterator[Lab]:
+def build_lab() -> Iterator[Lab]:
     """Build the nodes, backends and clients."""
     made = Lab()
     try:
@@ -90,7 +90,7 @@ def whole() -> Iterator[Lab]:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with whole() as made:
+    with build_lab() as made:
         yield made
 
 
@@ -131,8 +131,8 @@ def answers(lab: Lab, space: str, address: str, port: int = PORT) -> None:
     assert Counter(who for who, _ in seen) == dict.fromkeys(BACKENDS, 2)
 
 
-def asked_by_datagram(space: str, address: str) -> tuple[str, ...]:
-    with datagrams(space, address, PORT) as made:
+def query_udp(space: str, address: str) -> tuple[str, ...]:
+    with udp_socket(space, address, PORT) as made:
         made.send(b"x")
         return tuple(made.recv(100).decode().split())
 
@@ -141,7 +141,7 @@ async def test_every_node_answers_and_preserves_client_address(mesh: Lab) -> Non
     for node in mesh.nodes:
         seen = [call(mesh.outside, node.address, PORT) for _ in range(4)]
         assert Counter(seen) == dict.fromkeys(((backend, OUTSIDE) for backend in BACKENDS), 2)
-        assert {asked_by_datagram(mesh.outside, node.address) for _ in range(4)} == {
+        assert {query_udp(mesh.outside, node.address) for _ in range(4)} == {
             (backend, OUTSIDE) for backend in BACKENDS
         }
         old = [call(mesh.outside, node.address.replace("2001:db8::", "10.99.0."), PORT) for _ in range(2)]
@@ -154,7 +154,7 @@ async def test_from_the_node_itself(mesh: Lab) -> None:
             seen = [call(node.space, address, PORT) for _ in range(2)]
             assert {who for who, _ in seen} == set(BACKENDS)
             assert {source for _, source in seen} == {node.own}
-            assert asked_by_datagram(node.space, address)[1] == node.own
+            assert query_udp(node.space, address)[1] == node.own
 
 
 async def test_from_one_node_to_another(mesh: Lab) -> None:
@@ -195,7 +195,7 @@ async def test_same_client_address_and_port_through_every_node(mesh: Lab) -> Non
     opened = [connect(mesh.outside, node.address, PORT, source=(OUTSIDE, 45557)) for node in mesh.nodes]
     try:
         assert [(who, seen) for _, who, seen in opened] == [(BACKENDS[0], OUTSIDE)] * 3
-        assert [say(connection) for connection, *_ in opened] == [BACKENDS[0]] * 3
+        assert [exchange(connection) for connection, *_ in opened] == [BACKENDS[0]] * 3
     finally:
         for connection, *_ in opened:
             connection.close()
@@ -208,11 +208,11 @@ async def test_port_bind_addresses(mesh: Lab) -> None:
     assert call(first.space, "::1", LOOP)[1] == first.own
     for space, address, port in (
         (mesh.outside, first.address, ONE), (first.space, "::1", ONE), (mesh.outside, first.address, LOOP),
-        (mesh.outside, first.address, NOBODY), (mesh.outside, first.address, PORT + 99),
+        (mesh.outside, first.address, NO_BACKENDS_PORT), (mesh.outside, first.address, PORT + 99),
     ):  # fmt: skip
         with pytest.raises(ConnectionRefusedError):
             call(space, address, port, timeout=1)
-    assert call(mesh.outside, "10.99.0.1", NOBODY)[0] in OLD
+    assert call(mesh.outside, "10.99.0.1", NO_BACKENDS_PORT)[0] in OLD
 
 
 async def test_return_path_works_with_ipvs_marks(mesh: Lab) -> None:
@@ -222,7 +222,7 @@ async def test_return_path_works_with_ipvs_marks(mesh: Lab) -> None:
         run_in_netns(space, lambda: marks.write(space, table, {}, marks.read(space)))  # noqa: B023  called immediately
     for node in mesh.nodes:
         answers(mesh, mesh.outside, node.address)
-        assert asked_by_datagram(mesh.outside, node.address)[1] == OUTSIDE
+        assert query_udp(mesh.outside, node.address)[1] == OUTSIDE
     for space in mesh.backends:
         run_in_netns(space, NftMarker().clear, space)
 
@@ -230,11 +230,11 @@ async def test_return_path_works_with_ipvs_marks(mesh: Lab) -> None:
 async def test_path_mtu_discovery_through_mesh(mesh: Lab) -> None:
     """Packet Too Big from the router reaches the backend, and from the ingress network reaches the client."""
     node = mesh.nodes[1]
-    wide = (*node.table.ports[:-1], MeshPort("tcp", NOBODY, 81, BACKENDS))
+    wide = (*node.table.ports[:-1], MeshPort("tcp", NO_BACKENDS_PORT, 81, BACKENDS))
     await node.mesh.apply(replace(node.table, ports=wide), node.table)
     for _ in BACKENDS:
-        assert run_in_netns(mesh.far, read_all, node.address, NOBODY) == len(f"{LONG} {FAR}\n")
-    with datagrams(mesh.outside, node.address, PORT) as made:
+        assert run_in_netns(mesh.far, read_all, node.address, NO_BACKENDS_PORT) == len(f"{LONG} {FAR}\n")
+    with udp_socket(mesh.outside, node.address, PORT) as made:
         assert made.getsockopt(socket.IPPROTO_IPV6, 24) == 1500  # IPV6_MTU
         made.setsockopt(socket.IPPROTO_IPV6, 62, 1)  # IPV6_DONTFRAG
         made.send(b"x" * 1452)
@@ -262,7 +262,7 @@ async def test_container_without_default_route_fails_immediately(mesh: Lab) -> N
     with pytest.raises(OSError, match="unreachable") as refused:
         call(alone, OUTSIDE, 9000, timeout=5)
     assert refused.value.errno == errno.ENETUNREACH
-    with datagrams(alone, OUTSIDE, 9000) as made, pytest.raises(PermissionError):
+    with udp_socket(alone, OUTSIDE, 9000) as made, pytest.raises(PermissionError):
         made.send(b"x")
     # A container that has a default route can still use it.
     mesh.plug(space := mesh.space("gate"), "eth0", "out", "fd18::1/64", "2001:db8:99::1/64")
@@ -452,14 +452,14 @@ def read(path: str) -> str:
         return file.read().strip()
 
 
-HOST_DAMAGE = (
+HOST_DRIFTS = (
     "nft delete element inet swarmpy_mesh pubat6 { 2001:db8::101 . tcp . 8082 }",
     "nft flush chain inet swarmpy_mesh shut",
     "ip -6 address flush dev gwi scope global",
     "ip -6 route del local ::1 dev gwi table local",
     "sysctl -qw net.ipv6.conf.all.forwarding=0",
 )
-INNER_DAMAGE = (
+INGRESS_DRIFTS = (
     "ip -6 route del default",
     "ip -6 address flush dev gw0 scope global",
     "sysctl -qw net.ipv6.conf.all.forwarding=0",
@@ -468,7 +468,7 @@ INNER_DAMAGE = (
 
 @pytest.mark.parametrize(
     ("place", "damage"),
-    [*(("space", item) for item in HOST_DAMAGE), *(("ingress", item) for item in INNER_DAMAGE)],
+    [*(("space", item) for item in HOST_DRIFTS), *(("ingress", item) for item in INGRESS_DRIFTS)],
 )
 async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str) -> None:
     node = mesh.nodes[0]
@@ -483,7 +483,7 @@ async def test_drift_is_detected_and_repaired(mesh: Lab, place: str, damage: str
     assert call(node.space, "::1", PORT)[1] == node.own
 
 
-RETURN_DAMAGE: tuple[Callable[[str], str], ...] = (
+RETURN_DRIFTS: tuple[Callable[[str], str], ...] = (
     lambda name: "nft flush chain inet swarmpy back_only",
     lambda name: "ip -6 rule del pref 20000",
     lambda name: "ip -6 rule del pref 32800",
@@ -492,7 +492,7 @@ RETURN_DAMAGE: tuple[Callable[[str], str], ...] = (
 )
 
 
-@pytest.mark.parametrize("damage", RETURN_DAMAGE, ids=["rules", "marks", "rest", "any", "first"])
+@pytest.mark.parametrize("damage", RETURN_DRIFTS, ids=["rules", "marks", "rest", "any", "first"])
 async def test_return_path_drift_is_detected_and_repaired(mesh: Lab, damage: Callable[[str], str]) -> None:
     balancer, backend, wanted = NftBalancer(), mesh.backends[0], returns(mesh, 0)
     print_of = await balancer.observe(backend)

@@ -16,7 +16,7 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.netlab import Lab, call, ip
-from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, forwarding, repair, run_in, whole
+from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, build_lab, forwarding, repair, run_in
 
 pytestmark = pytest.mark.root
 
@@ -25,7 +25,7 @@ HOST, CLIENT, OTHER = "10.99.0.1", "10.99.0.200", "10.99.0.201"
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with whole() as made:
+    with build_lab() as made:
         yield made
 
 
@@ -51,18 +51,18 @@ async def test_loopback_port_is_local_only(mesh: Lab) -> None:
         for place, reached in (("", HOST), ("127.0.0.1", "127.0.0.1")):
             table = MeshTable("ingress", (node.old,), (port,), (("udp", 8085, place),))
             await node.mesh.apply(table, None)
-            run_in_netns(mesh.outside, throw, mac_of(mesh, node), "127.0.0.1", b"forged")
+            run_in_netns(mesh.outside, send_frame, mac_of(mesh, node), "127.0.0.1", b"forged")
             with pytest.raises(TimeoutError):
                 seen.recv(100)
             with run_in_netns(node.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as own:
                 own.sendto(b"own", (reached, 8085))
                 assert seen.recv(100) == b"own"
         await node.mesh.apply(MeshTable("ingress", (node.old,), (port,), (("udp", 8085, ""),)), None)
-        run_in_netns(mesh.outside, throw, mac_of(mesh, node), HOST, b"plain")
+        run_in_netns(mesh.outside, send_frame, mac_of(mesh, node), HOST, b"plain")
         assert seen.recv(100) == b"plain", "such frames are whole"
 
 
-def throw(mac: bytes, target: str, data: bytes) -> None:
+def send_frame(mac: bytes, target: str, data: bytes) -> None:
     """Send a UDP datagram as a raw frame, bypassing the sender's routes."""
     udp = struct.pack("!HHHH", 40000, 8085, 8 + len(data), 0) + data
     head = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(udp), 1, 0, 64, 17, 0,

@@ -17,7 +17,7 @@ import pytest
 from swarmpy.adapters.nftables import NftBalancer, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.ports import Link, MeshPort, MeshTable, Neighbor, Return, SandboxTable, VethPort
-from tests.contracts.netlab import Lab, call, datagrams, ip
+from tests.contracts.netlab import Lab, call, ip, udp_socket
 
 pytestmark = pytest.mark.root
 
@@ -74,7 +74,7 @@ async def lab() -> AsyncIterator[Lab]:
             made.close()
 
 
-async def begin(lab: Lab) -> str:
+async def set_up(lab: Lab) -> str:
     """Set up the links, neighbour entries and backend. Return the backend's namespace."""
     first, second = lab.nodes
     for node in lab.nodes:
@@ -100,7 +100,7 @@ async def begin(lab: Lab) -> str:
 
 
 async def test_every_node_reaches_remote_backend(lab: Lab) -> None:
-    await begin(lab)
+    await set_up(lab)
     prints = [await node.mesh.apply(node.table, None) for node in lab.nodes]
     for _ in range(2):
         for node, print_of in zip(lab.nodes, prints, strict=True):
@@ -109,7 +109,7 @@ async def test_every_node_reaches_remote_backend(lab: Lab) -> None:
             assert call(lab.outside, node.address6, 8080) == ("backend", OUTSIDE6)
             assert call(node.space, "::1", 8080) == ("backend", node.own6)
             for address, client in ((node.address, OUTSIDE), (node.address6, OUTSIDE6)):
-                with datagrams(lab.outside, address, 8080) as made:
+                with udp_socket(lab.outside, address, 8080) as made:
                     made.send(b"x")
                     assert made.recv(100).decode().split() == ["backend", client]
             # reconciling the overlay must not disturb the mesh
@@ -125,7 +125,7 @@ async def test_every_node_reaches_remote_backend(lab: Lab) -> None:
 
 async def test_mesh_is_restored_after_network_is_recreated(lab: Lab) -> None:
     first, _ = lab.nodes
-    await begin(lab)
+    await set_up(lab)
     await first.mesh.apply(first.table, None)
     seen = (await first.overlay.observe())[NETWORK]
     await first.overlay.remove(NETWORK)

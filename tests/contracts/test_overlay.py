@@ -34,7 +34,7 @@ from swarmpy.model.network_tables import derive_mac
 from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
 from tests.contracts.overlay_sites import (
     ADDRESSES,
-    PATIENCE,
+    TIMEOUT,
     UNDERLAY_MTU,
     RealNode,
     RealSite,
@@ -48,7 +48,7 @@ from tests.contracts.overlay_sites import (
 
 NET, OTHER = "net1" + "a" * 21, "net2" + "b" * 21
 LINK = Link(NET, 4096, 1450, ADDRESSES[0], 4789, ("10.20.0.1/24", "fd20::1/64"))
-PLUG = VethPort("e1" * 32, NET, derive_mac("task1"), 1450, "t1" + "a" * 23)
+VETH = VethPort("e1" * 32, NET, derive_mac("task1"), 1450, "t1" + "a" * 23)
 PEER = Neighbor(derive_mac("peer"), ADDRESSES[1], ("10.20.0.9", "fd20::9"))
 
 
@@ -72,7 +72,7 @@ def site(request: pytest.FixtureRequest) -> Site:
     return SimSite() if request.param == "simulated" else request.getfixturevalue("real")
 
 
-async def look(node: Any, network_id: str = NET) -> ObservedLink | None:
+async def observe(node: Any, network_id: str = NET) -> ObservedLink | None:
     return (await node.overlay.observe()).get(network_id)
 
 
@@ -80,10 +80,10 @@ async def settle(node: Any, link: Link = LINK) -> None:
     """Set up the links, one peer, and one endpoint in a sandbox."""
     await node.overlay.ensure(link)
     await node.overlay.update_neighbors(NET, [PEER], [])
-    await node.overlay.add_veth(PLUG)
+    await node.overlay.add_veth(VETH)
 
 
-WHOLE = ObservedLink(NET, LINK, {PEER.mac: PEER}, {PLUG.endpoint_id: PLUG})
+EXPECTED = ObservedLink(NET, LINK, {PEER.mac: PEER}, {VETH.endpoint_id: VETH})
 
 
 # ---------------------------------------------------------------- links
@@ -131,7 +131,7 @@ def test_address_spelling_is_not_drift(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(odd)
-        assert await look(node) == ObservedLink(NET, link)
+        assert await observe(node) == ObservedLink(NET, link)
         node.steps.clear()
         await node.overlay.ensure(odd)
         assert node.steps == []
@@ -145,7 +145,7 @@ def test_networks_are_independent(site: Site) -> None:
         other = Link(OTHER, 4097, 1450, ADDRESSES[0], 4789, ("10.20.0.1/24",))
         await settle(node)
         await node.overlay.ensure(other)
-        assert await node.overlay.observe() == {NET: WHOLE, OTHER: ObservedLink(OTHER, other)}
+        assert await node.overlay.observe() == {NET: EXPECTED, OTHER: ObservedLink(OTHER, other)}
         await node.overlay.remove(NET)
         assert await node.overlay.observe() == {OTHER: ObservedLink(OTHER, other)}
         await node.overlay.remove(NET)
@@ -168,17 +168,17 @@ def test_drift_is_detected_and_repaired(site: Site, what: str) -> None:
         node = site.nodes[0]
         await settle(node, link)
         node.drift(NET, what)
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
         assert seen.link != link
         await node.overlay.ensure(link)
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
         assert seen.link == link
-        assert seen.plugs == ({} if what == "port nameless" else WHOLE.plugs)
+        assert seen.plugs == ({} if what == "port nameless" else EXPECTED.plugs)
         lost: dict[str, Any] = {"tunnel gone": {}, "another tunnel": {}}
         lost["tunnel down"] = {PEER.mac: replace(PEER, addresses=())}  # the kernel drops them too
-        assert seen.neighbours == lost.get(what, WHOLE.neighbours)
+        assert seen.neighbours == lost.get(what, EXPECTED.neighbours)
         node.steps.clear()
         await node.overlay.ensure(link)
         assert node.steps == []
@@ -191,11 +191,11 @@ def test_removed_port_is_detected_and_not_recreated(site: Site) -> None:
         node = site.nodes[0]
         await settle(node)
         node.drift(NET, "port gone")
-        assert await look(node) == replace(WHOLE, plugs={})
+        assert await observe(node) == replace(EXPECTED, plugs={})
         await node.overlay.ensure(LINK)
-        assert await look(node) == replace(WHOLE, plugs={})
-        await node.overlay.add_veth(PLUG)
-        assert await look(node) == WHOLE
+        assert await observe(node) == replace(EXPECTED, plugs={})
+        await node.overlay.add_veth(VETH)
+        assert await observe(node) == EXPECTED
 
     site.run(scenario())
 
@@ -213,9 +213,9 @@ def test_changed_settings_keep_endpoints_and_neighbours(site: Site, change: dict
         await settle(node)
         wanted = replace(LINK, **change)
         await node.overlay.ensure(wanted)
-        assert await look(node) == replace(WHOLE, link=wanted)
+        assert await observe(node) == replace(EXPECTED, link=wanted)
         await node.overlay.ensure(LINK)
-        assert await look(node) == WHOLE
+        assert await observe(node) == EXPECTED
 
     site.run(scenario())
 
@@ -226,7 +226,7 @@ def test_removing_an_address_keeps_the_others(site: Site) -> None:
         both = replace(LINK, gateways=("10.20.0.1/24", "10.20.0.2/24"))
         for link in (both, replace(both, gateways=both.gateways[1:])):
             await node.overlay.ensure(link)
-            assert await look(node) == ObservedLink(NET, link)
+            assert await observe(node) == ObservedLink(NET, link)
 
     site.run(scenario())
 
@@ -241,10 +241,10 @@ def test_vni_or_port_in_use_is_reported(site: Site) -> None:
             f"cannot create the VXLAN device (VNI 4096, UDP port 4789) of network {NET}: File exists"
         )
         assert "give the network a different VNI" in str(refused.value)
-        assert (await look(node)) == ObservedLink(NET, None)
+        assert (await observe(node)) == ObservedLink(NET, None)
         node.remove_strange_tunnel()
         await node.overlay.ensure(LINK)
-        assert (await look(node)) == ObservedLink(NET, LINK)
+        assert (await observe(node)) == ObservedLink(NET, LINK)
 
     site.run(scenario())
 
@@ -253,7 +253,7 @@ def test_invalid_gateways_are_rejected(site: Site) -> None:
     async def scenario() -> None:
         with pytest.raises(NetworkError, match=f"cannot parse the addresses of network {NET}"):
             await site.nodes[0].overlay.ensure(replace(LINK, gateways=("nonsense",)))
-        assert await look(site.nodes[0]) is None
+        assert await observe(site.nodes[0]) is None
 
     site.run(scenario())
 
@@ -263,7 +263,7 @@ def test_unmanaged_objects_are_left_alone(site: Site) -> None:
         node = site.nodes[0]
         node.foreign(NET)
         assert await node.overlay.observe() == {}
-        for call in (node.overlay.ensure(LINK), node.overlay.remove(NET), node.overlay.add_veth(PLUG),
+        for call in (node.overlay.ensure(LINK), node.overlay.remove(NET), node.overlay.add_veth(VETH),
                      node.overlay.update_neighbors(NET, [PEER], [])):  # fmt: skip
             with pytest.raises(NetworkError, match="belongs to an unknown owner"):
                 await call
@@ -280,19 +280,19 @@ def test_unmanaged_objects_are_left_alone(site: Site) -> None:
 def test_missing_links_are_reported(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
-        for call in (node.overlay.add_veth(PLUG), node.overlay.update_neighbors(NET, [PEER], [])):
+        for call in (node.overlay.add_veth(VETH), node.overlay.update_neighbors(NET, [PEER], [])):
             with pytest.raises(
                 NetworkError, match=f"of network {NET}: its namespace does not exist on this node"
             ):
                 await call
-        await node.overlay.remove_veth(NET, PLUG.endpoint_id)
+        await node.overlay.remove_veth(NET, VETH.endpoint_id)
         await settle(node)
         node.drift(NET, "tunnel gone")
         with pytest.raises(NetworkError, match="its VXLAN device does not exist"):
             await node.overlay.update_neighbors(NET, [PEER], [])
         node.drift(NET, "bridge gone")
         with pytest.raises(NetworkError, match="its bridge does not exist"):
-            await node.overlay.add_veth(PLUG)
+            await node.overlay.add_veth(VETH)
 
     site.run(scenario())
 
@@ -310,7 +310,7 @@ def test_forwarding_entries_are_added_and_removed(site: Site) -> None:
 
         async def then(add: list[Neighbor], remove: list[Neighbor], *wanted: Neighbor) -> None:
             await node.overlay.update_neighbors(NET, add, remove)
-            seen = await look(node)
+            seen = await observe(node)
             assert seen is not None
             assert seen.neighbours == {item.mac: item for item in wanted}
             assert seen.link == LINK
@@ -348,11 +348,11 @@ def test_duplicate_entry_is_detected_and_repaired(site: Site) -> None:
         node = site.nodes[0]
         await settle(node)
         node.drift(NET, "two vteps")
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
-        assert seen.neighbours != WHOLE.neighbours
+        assert seen.neighbours != EXPECTED.neighbours
         await node.overlay.update_neighbors(NET, [PEER], list(seen.neighbours.values()))
-        assert await look(node) == WHOLE
+        assert await observe(node) == EXPECTED
 
     site.run(scenario())
 
@@ -373,11 +373,11 @@ def test_thousands_of_entries(site: Site) -> None:
         begin = time.process_time()
         await node.overlay.update_neighbors(NET, peers, [])
         assert time.process_time() - begin < 2
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
         assert seen.neighbours == wanted
         await node.overlay.update_neighbors(NET, [], peers[:2999])
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
         assert seen.neighbours == {peers[2999].mac: peers[2999]}
 
@@ -391,20 +391,20 @@ def test_veths_are_added_and_removed(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
-        name = await node.overlay.add_veth(PLUG)
+        name = await node.overlay.add_veth(VETH)
         assert len(name) <= 15
-        assert node.free_end(PLUG.endpoint_id) == (PLUG.mac, 1450)
+        assert node.free_end(VETH.endpoint_id) == (VETH.mac, 1450)
         nobodys = VethPort("e2" * 32, NET, derive_mac("task2"), 1300)
         await node.overlay.add_veth(nobodys)
-        seen = await look(node)
-        assert seen == ObservedLink(NET, LINK, {}, {PLUG.endpoint_id: PLUG, nobodys.endpoint_id: nobodys})
+        seen = await observe(node)
+        assert seen == ObservedLink(NET, LINK, {}, {VETH.endpoint_id: VETH, nobodys.endpoint_id: nobodys})
         # Recreate it with the same name for another task.
-        again = replace(PLUG, task_id="t9", mac=derive_mac("task9"))
+        again = replace(VETH, task_id="t9", mac=derive_mac("task9"))
         assert await node.overlay.add_veth(again) == name
-        assert node.free_end(PLUG.endpoint_id) == (again.mac, 1450)
+        assert node.free_end(VETH.endpoint_id) == (again.mac, 1450)
         for _ in range(2):
             await node.overlay.remove_veth(NET, nobodys.endpoint_id)
-            assert await look(node) == ObservedLink(NET, LINK, {}, {PLUG.endpoint_id: again})
+            assert await observe(node) == ObservedLink(NET, LINK, {}, {VETH.endpoint_id: again})
         assert node.free_end(nobodys.endpoint_id) is None
 
     site.run(scenario())
@@ -414,13 +414,13 @@ def test_veth_is_removed_from_any_namespace(site: Site) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         await node.overlay.ensure(LINK)
-        second, third = replace(PLUG, endpoint_id="e2" * 32), replace(PLUG, endpoint_id="e3" * 32)
-        for plug, sandbox in ((PLUG, "a"), (second, "b"), (third, "c")):
+        second, third = replace(VETH, endpoint_id="e2" * 32), replace(VETH, endpoint_id="e3" * 32)
+        for plug, sandbox in ((VETH, "a"), (second, "b"), (third, "c")):
             await node.overlay.add_veth(plug)
             node.enter(NET, plug.endpoint_id, sandbox, ())
-        await node.overlay.remove_veth(NET, PLUG.endpoint_id)
+        await node.overlay.remove_veth(NET, VETH.endpoint_id)
         node.end("b")
-        seen = await look(node)
+        seen = await observe(node)
         assert seen is not None
         assert set(seen.plugs) == {third.endpoint_id}
         await node.overlay.remove(NET)
@@ -434,11 +434,11 @@ def test_endpoint_has_one_veth_across_networks(site: Site) -> None:
         node = site.nodes[0]
         await settle(node)
         await node.overlay.ensure(replace(LINK, network_id=OTHER, vni=4097))
-        moved = replace(PLUG, network_id=OTHER)
+        moved = replace(VETH, network_id=OTHER)
         await node.overlay.add_veth(moved)
         seen = await node.overlay.observe()
         assert seen[NET].plugs == {}
-        assert seen[OTHER].plugs == {PLUG.endpoint_id: moved}
+        assert seen[OTHER].plugs == {VETH.endpoint_id: moved}
 
     site.run(scenario())
 
@@ -449,8 +449,8 @@ def test_ids_invalid_in_an_alias_are_rejected(site: Site) -> None:
         await node.overlay.ensure(LINK)
         for bad in ("with a space", "x" * 250):
             with pytest.raises(NetworkError, match="spaces or the alias exceeds"):
-                await node.overlay.add_veth(replace(PLUG, endpoint_id=bad))
-        assert await look(node) == ObservedLink(NET, LINK)
+                await node.overlay.add_veth(replace(VETH, endpoint_id=bad))
+        assert await observe(node) == ObservedLink(NET, LINK)
 
     site.run(scenario())
 
@@ -498,7 +498,7 @@ def test_clear_continues_after_a_failure(real: RealSite) -> None:
     real.run(scenario())
 
 
-async def die_everywhere(
+async def crash_at_every_step(
     node: Any,
     before: Callable[[], Awaitable[None]],
     call: tuple[Any, ...],
@@ -520,13 +520,13 @@ def test_crash_during_creation(site: Site, way: str) -> None:
         node = site.nodes[0]
 
         async def after() -> None:
-            seen = await look(node)
+            seen = await observe(node)
             assert seen is None or seen.link in (None, LINK) or len(seen.link.gateways) < 2
             if seen is None:  # no namespace file may be left behind
                 assert node.leftovers() == []
             if way == "ensure":
                 await node.overlay.ensure(LINK)
-                assert await look(node) == ObservedLink(NET, LINK)
+                assert await observe(node) == ObservedLink(NET, LINK)
             if way == "remove":
                 await node.overlay.remove(NET)
             else:
@@ -536,7 +536,7 @@ def test_crash_during_creation(site: Site, way: str) -> None:
         async def nothing() -> None:
             return None
 
-        assert await die_everywhere(node, nothing, ("ensure", LINK), after) >= 5
+        assert await crash_at_every_step(node, nothing, ("ensure", LINK), after) >= 5
 
     site.run(scenario())
 
@@ -553,13 +553,13 @@ def test_crash_during_repair(site: Site) -> None:
 
         async def after() -> None:
             await node.overlay.ensure(wanted)
-            seen = await look(node)
+            seen = await observe(node)
             assert seen is not None
-            assert (seen.link, seen.plugs) == (wanted, WHOLE.plugs)
+            assert (seen.link, seen.plugs) == (wanted, EXPECTED.plugs)
             await node.overlay.update_neighbors(NET, [PEER], [])
-            assert await look(node) == replace(WHOLE, link=wanted)
+            assert await observe(node) == replace(EXPECTED, link=wanted)
 
-        assert await die_everywhere(node, before, ("ensure", wanted), after) >= 5
+        assert await crash_at_every_step(node, before, ("ensure", wanted), after) >= 5
 
     site.run(scenario())
 
@@ -572,26 +572,26 @@ def test_crash_during_add_veth(site: Site, first: bool) -> None:
         async def before() -> None:
             await node.overlay.ensure(LINK)
             if not first:
-                await node.overlay.add_veth(replace(PLUG, task_id="before"))
+                await node.overlay.add_veth(replace(VETH, task_id="before"))
 
         async def after() -> None:
-            seen = await look(node)
+            seen = await observe(node)
             assert seen is not None
             assert seen.link == LINK
-            assert set(seen.plugs) <= {PLUG.endpoint_id}
-            await node.overlay.add_veth(PLUG)
-            assert await look(node) == replace(WHOLE, neighbours={})
-            assert node.free_end(PLUG.endpoint_id) == (PLUG.mac, 1450)
+            assert set(seen.plugs) <= {VETH.endpoint_id}
+            await node.overlay.add_veth(VETH)
+            assert await observe(node) == replace(EXPECTED, neighbours={})
+            assert node.free_end(VETH.endpoint_id) == (VETH.mac, 1450)
             if first:
-                await node.overlay.remove_veth(NET, PLUG.endpoint_id)
+                await node.overlay.remove_veth(NET, VETH.endpoint_id)
 
-        assert await die_everywhere(node, before, ("add_veth", PLUG), after) >= 1
+        assert await crash_at_every_step(node, before, ("add_veth", VETH), after) >= 1
 
     site.run(scenario())
 
 
 CALLS = (
-    ("remove_veth", NET, PLUG.endpoint_id),
+    ("remove_veth", NET, VETH.endpoint_id),
     ("update_neighbors", NET, (), (PEER,)),
     ("remove", NET),
     ("clear",),
@@ -603,8 +603,8 @@ def test_crash_during_removal(site: Site, call: tuple[Any, ...]) -> None:
     async def scenario() -> None:
         node = site.nodes[0]
         wanted = {
-            "remove_veth": replace(WHOLE, plugs={}),
-            "update_neighbors": replace(WHOLE, neighbours={}),
+            "remove_veth": replace(EXPECTED, plugs={}),
+            "update_neighbors": replace(EXPECTED, neighbours={}),
         }.get(call[0])
 
         async def before() -> None:
@@ -612,9 +612,9 @@ def test_crash_during_removal(site: Site, call: tuple[Any, ...]) -> None:
 
         async def after() -> None:
             await getattr(node.overlay, call[0])(*call[1:])
-            assert await look(node) == wanted
+            assert await observe(node) == wanted
 
-        assert await die_everywhere(node, before, call, after) >= 1
+        assert await crash_at_every_step(node, before, call, after) >= 1
 
     site.run(scenario())
 
@@ -682,7 +682,7 @@ def test_tcp_round_trip(real: RealSite) -> None:
                 client.connect((address, 7001))
                 peer, (source, *_) = server.accept()
                 with peer:
-                    peer.settimeout(PATIENCE)
+                    peer.settimeout(TIMEOUT)
                     assert source == address[:-1] + "0"
                     # Send a megabyte, to force full-size segments.
                     sent = os.urandom(1 << 20)
@@ -724,7 +724,7 @@ def test_unknown_addresses_cause_no_traffic(real: RealSite) -> None:
     for family, address in ((socket.AF_INET, "10.20.0.99"), (socket.AF_INET6, "fd20::99")):
         with real.socket(here, "s0", family) as mouth:
             mouth.sendto(b"anybody?", (address, 7003))
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TIMEOUT
             while "FAILED" not in run(f"ip -n {space} neigh show to {address}"):
                 assert time.monotonic() < deadline, "the question was never given up, so perhaps never asked"
                 time.sleep(0.02)
@@ -763,7 +763,7 @@ def test_removal_is_synchronous(real: RealSite) -> None:
         overlay = real.nodes[0].overlay
         for _ in range(5):
             await overlay.ensure(LINK)
-            await overlay.add_veth(PLUG)
+            await overlay.add_veth(VETH)
             await overlay.remove(NET)
 
     real.run(scenario())
@@ -892,13 +892,13 @@ def test_simulated_kernel_missing_features_and_errors() -> None:
         while seen != ObservedLink(NET, LINK):
             try:
                 await node.overlay.ensure(LINK)
-                seen = await look(node)
+                seen = await observe(node)
             except NetworkError as error:
                 refused.append(str(error))
         assert refused
         assert all("No buffer space" in text for text in refused)
         node.stack.hang()
-        waiting = asyncio.create_task(node.overlay.add_veth(PLUG))
+        waiting = asyncio.create_task(node.overlay.add_veth(VETH))
         await asyncio.sleep(5)
         assert not waiting.done()
         node.stack.heal()
@@ -918,9 +918,9 @@ def test_aliases_round_trip() -> None:
     assert parse_network_alias(own.alias) == own
     assert own.gateways(sorted(gateways)) == gateways
     assert own.gateways(gateways[1:]) == ("9.0.0.1/8", "10.0.0.2/8", "fd00::1/64")
-    assert parse_endpoint_alias(format_endpoint_alias(PLUG)) == PLUG
-    assert parse_endpoint_alias(format_endpoint_alias(replace(PLUG, task_id=""))) == replace(PLUG, task_id="")
+    assert parse_endpoint_alias(format_endpoint_alias(VETH)) == VETH
+    assert parse_endpoint_alias(format_endpoint_alias(replace(VETH, task_id=""))) == replace(VETH, task_id="")
     for text in ("", "lo", "swarmpy-network", "swarmpy-plug endpoint=x", own.alias):
         assert parse_endpoint_alias(text) is None
-    for text in ("", "lo", "swarmpy-network", format_endpoint_alias(PLUG)):
+    for text in ("", "lo", "swarmpy-network", format_endpoint_alias(VETH)):
         assert parse_network_alias(text) is None

@@ -22,7 +22,7 @@ from tests.contracts.netlab import Lab, ip
 pytestmark = pytest.mark.root
 
 NETWORK, MTU = "net-under-trial", 1450
-PATIENCE = 5.0
+TIMEOUT = 5.0
 SHORT = 0.7
 """Seconds to wait before concluding that there is no reply. Allows two attempts."""
 
@@ -87,7 +87,7 @@ async def test_remote_container_answers_small_and_full_size_probes(
     for size in (84, MTU):
         there = [second.station, nobody]
         assert await trials.probe_overlay(first.room, first.station, there, size, SHORT) == {second.station}
-        assert await trials.probe_overlay(second.room, second.station, [first.station], size, PATIENCE) == {
+        assert await trials.probe_overlay(second.room, second.station, [first.station], size, TIMEOUT) == {
             first.station
         }
     # One byte over the container's MTU gets no reply, so the size is exact.
@@ -109,7 +109,7 @@ async def test_probe_works_with_high_descriptor_numbers(nodes: tuple[Lab, Node, 
         for _ in range(1024):
             undo.callback(os.close, os.open(os.devnull, os.O_RDONLY))
         found = await KernelPathProber().probe_overlay(
-            first.room, first.station, [second.station], 84, PATIENCE
+            first.room, first.station, [second.station], 84, TIMEOUT
         )
     assert found == {second.station}
 
@@ -122,7 +122,7 @@ async def test_blocked_port_wrong_entry_and_small_mtu_are_detected(nodes: tuple[
     subprocess.run([*nft, "-f", "-"], input=block, text=True, check=True)
     assert await trials.probe_overlay(first.room, first.station, [second.station], 84, SHORT) == frozenset()
     subprocess.run([*nft, "delete", "table", "inet", "t"], check=True)
-    assert await trials.probe_overlay(first.room, first.station, [second.station], 84, PATIENCE)
+    assert await trials.probe_overlay(first.room, first.station, [second.station], 84, TIMEOUT)
     entry = Neighbor(second.mac, second.address, (second.own,))
     await first.overlay.update_neighbors(NETWORK, [], [entry])
     assert await trials.probe_overlay(first.room, first.station, [second.station], 84, SHORT) == frozenset()
@@ -130,7 +130,7 @@ async def test_blocked_port_wrong_entry_and_small_mtu_are_detected(nodes: tuple[
     ip(f"-n {lab.name(second.container)} link set eth0 mtu 1300")
     subprocess.run(["nsenter", f"--net={second.room}", "ip", "link", "set", "vx0", "mtu", "1300"], check=True)
     assert await trials.probe_overlay(first.room, first.station, [second.station], MTU, SHORT) == frozenset()
-    assert await trials.probe_overlay(first.room, first.station, [second.station], 84, PATIENCE)
+    assert await trials.probe_overlay(first.room, first.station, [second.station], 84, TIMEOUT)
 
 
 async def test_namespace_without_links_is_reported(nodes: tuple[Lab, Node, Node]) -> None:

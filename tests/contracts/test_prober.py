@@ -152,7 +152,7 @@ def test_stopped_prober_is_inactive_and_can_restart(play: Callable[[Work], None]
     play(work)
 
 
-async def greeted(prober: Prober) -> list[tuple[str, int]]:
+async def wait_for_acks(prober: Prober) -> list[tuple[str, int]]:
     """Wait for keepalive acknowledgements and return them."""
     async with asyncio.timeout(5):
         while not (found := prober.take_keepalive_replies()):
@@ -168,11 +168,11 @@ def test_keepalives_are_acknowledged_by_keepalive_or_direct_reply(play: Callable
         context.a.send_keepalive(B, 1)  # B has not probed yet, so it may not send keepalives
         await context.numbers(1)
         context.b.send_keepalive(A, 50)
-        assert await greeted(context.a) == [(B, 1)]
+        assert await wait_for_acks(context.a) == [(B, 1)]
         context.a.send_keepalive(B, 2)
-        assert await greeted(context.b) == [(A, 50)]
+        assert await wait_for_acks(context.b) == [(A, 50)]
         context.b.send_keepalive(A, 51)
-        assert await greeted(context.a) == [(B, 2)]
+        assert await wait_for_acks(context.a) == [(B, 2)]
         assert list(context.a.take_keepalive_replies()) == []
         assert [item[1] for item in context.heard] == [1]
 
@@ -264,7 +264,7 @@ async def test_forged_keepalives_are_ignored() -> None:
     await prober.stop()
 
 
-class Flooded:
+class FloodedSocket:
     """A fake socket with an endless stream of forged hellos and one genuine one."""
 
     def __init__(self, genuine: tuple[Any, ...], at: int) -> None:
@@ -299,7 +299,7 @@ async def test_keepalive_flood_does_not_starve_event_loop() -> None:
                 genuine = reader._hello_socket.recvmsg(2000, 64)
                 break
     reader._hello_socket.close()
-    flood = reader._hello_socket = Flooded(genuine, at=600)
+    flood = reader._hello_socket = FloodedSocket(genuine, at=600)
     assert not prober.take_keepalive_replies()
     assert flood.reads < 600
     async with asyncio.timeout(5):

@@ -46,7 +46,7 @@ for line in sys.stdin:
 """
 """A stand-in for a container's process. It executes one command per input line."""
 
-ASKED = frozenset({80, 81})
+PORTS = frozenset({80, 81})
 
 
 class Program:
@@ -99,7 +99,7 @@ Any_ = Program | Simulated
 Scenario = Callable[[Sockets, Any_, Any_], Coroutine[Any, Any, None]]
 
 
-def play(state: str, scenario: Scenario) -> None:
+def run_scenario(state: str, scenario: Scenario) -> None:
     if state == "simulated":
         loop = SimLoop()
         daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
@@ -117,17 +117,17 @@ def play(state: str, scenario: Scenario) -> None:
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
 def test_listeners_are_found_per_namespace(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
-        asked = {one.pid: ASKED, other.pid: ASKED}
+        asked = {one.pid: PORTS, other.pid: PORTS}
         assert await seen.listening_ports(asked) == {one.pid: frozenset(), other.pid: frozenset()}
         one.opens(80)
         one.opens(9999)
         assert await seen.listening_ports(asked) == {one.pid: frozenset({80}), other.pid: frozenset()}
         other.opens(81)
         one.opens(81)
-        assert await seen.listening_ports(asked) == {one.pid: ASKED, other.pid: frozenset({81})}
+        assert await seen.listening_ports(asked) == {one.pid: PORTS, other.pid: frozenset({81})}
         assert await seen.listening_ports({}) == {}
 
-    play(world, scenario)
+    run_scenario(world, scenario)
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
@@ -135,11 +135,11 @@ def test_exited_process_is_omitted(world: str) -> None:
     async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
         one.opens(80)
         other.end()
-        assert await seen.listening_ports({one.pid: ASKED, other.pid: ASKED, 0: ASKED}) == {
+        assert await seen.listening_ports({one.pid: PORTS, other.pid: PORTS, 0: PORTS}) == {
             one.pid: frozenset({80})
         }
 
-    play(world, scenario)
+    run_scenario(world, scenario)
 
 
 @pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
@@ -149,7 +149,7 @@ def test_interface_addresses(world: str) -> None:
         assert "127.0.0.1" in found.pop("lo")
         assert found == {"nosuch0": ()}
 
-    play(world, scenario)
+    run_scenario(world, scenario)
 
 
 # ------------------------------------------------------------ real kernel only
@@ -163,7 +163,7 @@ def program() -> Iterator[Program]:
 
 
 async def _open(pid: int, *ports: int) -> frozenset[int]:
-    return (await ProcSockets().listening_ports({pid: frozenset(ports or ASKED)}))[pid]
+    return (await ProcSockets().listening_ports({pid: frozenset(ports or PORTS)}))[pid]
 
 
 @pytest.mark.root
@@ -232,7 +232,7 @@ def test_descriptor_shortage_is_not_process_exit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
     try:
-        found = sockets._scan({os.getpid(): ASKED})
+        found = sockets._scan({os.getpid(): PORTS})
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     assert found == {os.getpid(): frozenset()}
@@ -266,4 +266,4 @@ def test_tables_are_read_only_when_needed(monkeypatch: pytest.MonkeyPatch) -> No
         assert await seen.listening_ports({one.pid: frozenset({80})}) == {one.pid: frozenset({80})}
         assert read == [f"/proc/{one.pid}/net/tcp"]
 
-    play("real", scenario)
+    run_scenario("real", scenario)

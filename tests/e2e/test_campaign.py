@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import Cluster
-from tests.faults.campaign import begin, describe, play
+from tests.faults.campaign import begin, describe, run_case
 from tests.faults.cases import CASES
 from tests.faults.disks import damage
-from tests.faults.harness import Field
+from tests.faults.harness import Harness
 from tests.faults.recorder import Recorder
 
-SHOWN = [
+QUICK_CASES = [
     "daemon-leader",
     "daemon-slow",
     "stop-follower",
@@ -28,27 +28,27 @@ SEED = 4
 
 
 @pytest.fixture
-def field(cluster: Cluster) -> Iterator[Field]:
+def field(cluster: Cluster) -> Iterator[Harness]:
     sockets = [
         Path(cluster.socket(name, "SWARMPY_HOST").removeprefix("unix://")) for name in cluster.managers
     ]
     recorder = Recorder(sockets, SEED)
     recorder.begin()
     try:
-        made = Field(cluster, recorder, random.Random(SEED))
+        made = Harness(cluster, recorder, random.Random(SEED))
         begin(made)
         yield made
     finally:
         recorder.end()
 
 
-@pytest.mark.parametrize("name", SHOWN)
+@pytest.mark.parametrize("name", QUICK_CASES)
 @pytest.mark.destructive
 @pytest.mark.lab
 @pytest.mark.timeout(240)
 @pytest.mark.full
-def test_no_lost_writes_or_stale_reads(field: Field, name: str) -> None:
-    outcome = play(CASES[name], field)
+def test_no_lost_writes_or_stale_reads(field: Harness, name: str) -> None:
+    outcome = run_case(CASES[name], field)
     print(describe(outcome))
     assert outcome.problems == []
     assert outcome.acked > 10

@@ -25,11 +25,11 @@ def ward(cluster: Cluster) -> Cluster:
     words = ["--mode", "global", "--network", NETWORK, "-p", "18081:80"]
     cluster.docker("service", "create", "-d", "-q", "--name", "patients", *words, "registry:5000/web:1")
     cluster.wait_running("patients", 5)
-    healthy(cluster)
+    wait_healthy(cluster)
     return cluster
 
 
-def patient(cluster: Cluster, node: str) -> str | None:
+def task_on(cluster: Cluster, node: str) -> str | None:
     """Return the ID of the task reported as running on the node."""
     return next((task["ID"] for task in cluster.tasks("patients") if task["Node"] == node), None)
 
@@ -39,7 +39,7 @@ def inside(cluster: Cluster, node: str, *command: str) -> str:
     return cluster.swarmpy("lab", "exec", "--name", cluster.lab.name, node, "--", *command).stdout
 
 
-def examine(cluster: Cluster, *words: str) -> dict[str, Any]:
+def run_doctor(cluster: Cluster, *words: str) -> dict[str, Any]:
     """Return the doctor's result, checking that the exit code matches it."""
     done = cluster.swarmpy("net", "doctor", *words, "--format", "json", check=False)
     found: dict[str, Any] = json.loads(done.stdout)
@@ -47,12 +47,12 @@ def examine(cluster: Cluster, *words: str) -> dict[str, Any]:
     return found
 
 
-def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
+def wait_healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
     """Return the doctor's result once there are no problems and every path was probed."""
     last: dict[str, Any] = {}
 
     def well() -> bool:
-        last.update(examine(cluster))
+        last.update(run_doctor(cluster))
         return all(item["kind"] == "mended" for item in last["findings"])
 
     try:
@@ -63,10 +63,10 @@ def healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
 
 
 def test_healthy_cluster_has_no_findings_and_nodes_are_in_sync(ward: Cluster) -> None:
-    found = examine(ward, NETWORK)
+    found = run_doctor(ward, NETWORK)
     assert [item["name"] for item in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
-    assert [item for item in examine(ward)["findings"] if "routing mesh" in item["what"]] == [], (
+    assert [item for item in run_doctor(ward)["findings"] if "routing mesh" in item["what"]] == [], (
         "the mesh was not modified"
     )
     assert found["tried"] == 5 * 4 * 2  # every ordered pair of nodes, on the underlay and the overlay
@@ -95,7 +95,7 @@ def test_flushed_rules_are_repaired_and_reported(ward: Cluster) -> None:
 
     def only_engines_rules_are_gone() -> bool:
         left = [
-            (item["node"], item["what"]) for item in examine(ward)["findings"] if item["kind"] == "problem"
+            (item["node"], item["what"]) for item in run_doctor(ward)["findings"] if item["kind"] == "problem"
         ]
         return (
             len(left) == 1 and left[0][0] == "w1" and "the Engine's firewall rules are missing" in left[0][1]
@@ -104,7 +104,7 @@ def test_flushed_rules_are_repaired_and_reported(ward: Cluster) -> None:
     wait_until(only_engines_rules_are_gone, 30, "everything else is repaired")
     ward.kill("w1", "engine")
     ward.start("w1", "engine")
-    found = healthy(ward)
+    found = wait_healthy(ward)
     since = time.monotonic() - flushed
 
     def repaired(network: str) -> str:
@@ -128,20 +128,20 @@ BLOCK = "add table inet ill; add chain inet ill in { type filter hook input prio
 def test_blocked_vxlan_port_is_reported_with_node(ward: Cluster) -> None:
     inside(ward, "w2", "nft", BLOCK.replace("{}", "4789"))
     try:
-        found = examine(ward, NETWORK)
+        found = run_doctor(ward, NETWORK)
         [finding] = [item for item in found["findings"] if item["kind"] == "problem"]
         assert (finding["node"], finding["network"]) == ("w2", NETWORK)
         assert "no traffic passes between this node and any other node" in finding["what"]
         assert "UDP port 4789" in finding["help"]
     finally:
         inside(ward, "w2", "nft", "delete", "table", "inet", "ill")
-    healthy(ward)
+    wait_healthy(ward)
 
 
 @pytest.mark.destructive
 @pytest.mark.full
 def test_killed_host_is_detected_by_peers_and_doctor(ward: Cluster) -> None:
-    dead = patient(ward, "w2")
+    dead = task_on(ward, "w2")
 
     def missed() -> bool:
         done = ward.swarmpy("net", "doctor", NETWORK, "--format", "json", check=False)
@@ -154,12 +154,12 @@ def test_killed_host_is_detected_by_peers_and_doctor(ward: Cluster) -> None:
         killed = time.monotonic()
         wait_until(missed, 30, "m1 reports w2 as unreachable")
         print(f"m1 reported w2 as unreachable {time.monotonic() - killed:.1f} s after the kill")
-        found = examine(ward)
+        found = run_doctor(ward)
         assert [item["name"] for item in found["silent"]] == ["w2"]
         assert any(item["node"] == "w2" and "did not respond" in item["what"] for item in found["findings"])
     # If the host returns before it is marked down, its dead task counts as running until it reports.
-    wait_until(lambda: patient(ward, "w2") not in (None, dead), 45, "another task runs on w2")
-    healthy(ward)
+    wait_until(lambda: task_on(ward, "w2") not in (None, dead), 45, "another task runs on w2")
+    wait_healthy(ward)
 
 
 @pytest.mark.full
@@ -182,4 +182,4 @@ def test_node_without_serving_task_is_reported_as_unprobed(ward: Cluster) -> Non
     finally:
         ward.swarmpy("service", "rm", "sleepers")
         ward.remove_network("waiting")
-    healthy(ward)
+    wait_healthy(ward)

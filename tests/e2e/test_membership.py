@@ -21,7 +21,7 @@ def address(cluster: Cluster, node: str) -> str:
     return f"{cluster.lab.node(node).address}:2377"
 
 
-def stand_ins(cluster: Cluster, node: str) -> list[str]:
+def standby_pids(cluster: Cluster, node: str) -> list[str]:
     """Return the node's standby DNS server processes."""
     return cluster.exec_on(node, "pgrep", "-f", "swarmpy[.]standin", check=False).stdout.split()
 
@@ -60,7 +60,7 @@ def test_promote_and_demote(cluster: Cluster) -> None:
     assert len(cluster.wait_running("onw1", 1)) == 1
 
 
-def move(cluster: Cluster, node: str, old: str, new: str) -> None:
+def change_address(cluster: Cluster, node: str, old: str, new: str) -> None:
     """Change a manager's address and wait until the cluster knows the new one."""
     # One command, because a host without an address for a few seconds is correctly marked down.
     script = f"ip address del {old}/24 dev eth0; ip address replace {new}/24 dev eth0"
@@ -84,9 +84,9 @@ def test_manager_survives_address_change(cluster: Cluster) -> None:
     old = cluster.lab.node("m3").address
     new = f"{old.rpartition('.')[0]}.33"
     try:
-        move(cluster, "m3", old, new)
+        change_address(cluster, "m3", old, new)
     finally:
-        move(cluster, "m3", new, old)
+        change_address(cluster, "m3", new, old)
     assert cluster.containers("stays", "m3") == before
 
 
@@ -98,11 +98,11 @@ def test_node_can_rejoin_after_leave(cluster: Cluster, outsider: str) -> None:
     cluster.swarmpy("network", "create", "-d", "overlay", "named")
     cluster.create("back", "--constraint", "node.hostname==w2", "--network", "named")
     assert len(cluster.wait_running("back", 1)) == 1
-    wait_until(lambda: len(stand_ins(cluster, outsider)) == 1, 10, "one standby DNS server is running")
+    wait_until(lambda: len(standby_pids(cluster, outsider)) == 1, 10, "one standby DNS server is running")
     cluster.swarmpy("service", "rm", "back")
     cluster.swarmpy("leave", node=outsider)
     wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 30, "w2 is Down")
-    wait_until(lambda: not stand_ins(cluster, outsider), 10, "the standby DNS server has exited")
+    wait_until(lambda: not standby_pids(cluster, outsider), 10, "the standby DNS server has exited")
     cluster.swarmpy("node", "rm", "w2")
     removed = ("network", "rm", "named")
     wait_until(lambda: cluster.swarmpy(*removed, check=False).returncode == 0, 30, "the network is removed")
@@ -130,7 +130,7 @@ def test_rejected_joins(cluster: Cluster, outsider: str) -> None:
     assert "This node is not a swarm manager" in refused.stderr
 
 
-REFUSED: list[tuple[list[str], int, str]] = [
+REJECTED_COMMANDS: list[tuple[list[str], int, str]] = [
     (["init"], 1, "This node is already part of a swarm"),
     (["join", "--token", "x", "10.0.0.1:2377"], 1, "This node is already part of a swarm"),
     (["leave"], 1, "You are attempting to leave the swarm on a node that is participating as a manager"),
@@ -153,13 +153,13 @@ REFUSED: list[tuple[list[str], int, str]] = [
 
 def test_rejected_commands(cluster: Cluster) -> None:
     cluster.create("taken", "--replicas", "0")
-    before = picture(cluster)
-    for words, status, message in REFUSED:
+    before = cluster_summary(cluster)
+    for words, status, message in REJECTED_COMMANDS:
         done = cluster.swarmpy(*words, check=False)
         assert (done.returncode, words) == (status, words)
         assert message in done.stderr.splitlines()[0], words
         assert "Traceback" not in done.stderr
-    assert picture(cluster) == before
+    assert cluster_summary(cluster) == before
 
 
 @pytest.mark.full
@@ -178,7 +178,7 @@ def test_ambiguous_id_prefix_is_rejected(cluster: Cluster) -> None:
     assert len(cluster.swarmpy("service", "ls", "-q").stdout.split()) == number + 1
 
 
-def picture(cluster: Cluster) -> list[str]:
+def cluster_summary(cluster: Cluster) -> list[str]:
     """Return the state that a rejected command must not change: nodes, and services with their versions."""
     services = cluster.swarmpy("service", "ls", "-q").stdout.split()
     words = ["inspect", "--format", "{{.ID}} {{.Version.Index}}"]

@@ -32,7 +32,7 @@ def inside(cluster: Cluster, service: str, *words: str) -> str:
     return cluster.engine("exec", container, *words, node=node, check=False).stdout
 
 
-def asks(count: int, host: str = "web") -> tuple[str, str, str]:
+def request_loop(count: int, host: str = "web") -> tuple[str, str, str]:
     return "sh", "-c", f"for i in $(seq {count}); do timeout 5 wget -qO- http://{host}/; done"
 
 
@@ -47,14 +47,14 @@ def test_service_discovery_and_load_balancing(cluster: Cluster, front: str) -> N
     cluster.docker("service", "create", "-d", "--name", "client", "--network", front, "registry:5000/sleeper")
     cluster.wait_running("web", 3)
     cluster.wait_running("client", 1)
-    answers = wait_until_balanced(lambda: inside(cluster, "client", *asks(6)), 6, 3)
+    answers = wait_until_balanced(lambda: inside(cluster, "client", *request_loop(6)), 6, 3)
     own = inside(cluster, "client", "hostname", "-i").split()
     assert set(re.findall(r"client=(\S+)", answers)) <= set(own), "the client's own address is seen"
     tasks = inside(cluster, "client", "nslookup", "tasks.web")
     assert len(set(re.findall(r"10\.\d+\.\d+\.\d+", tasks))) == 3, tasks
     assert re.search(r"10\.\d", inside(cluster, "client", "nslookup", "1.web"))
     # A task can reach its own service, including itself.
-    wait_until_balanced(lambda: inside(cluster, "web", *asks(3)), 3, 3)
+    wait_until_balanced(lambda: inside(cluster, "web", *request_loop(3)), 3, 3)
 
 
 @pytest.mark.full
@@ -95,7 +95,7 @@ def test_dual_stack_discovery_and_load_balancing(cluster: Cluster) -> None:
     answers = inside(cluster, "client", "nslookup", "web")
     assert all(vip in answers for vip in vips), answers
     for vip in vips:
-        words = asks(6, f"[{vip}]" if ":" in vip else vip)
+        words = request_loop(6, f"[{vip}]" if ":" in vip else vip)
         wait_until_balanced(partial(inside, cluster, "client", *words), 6, 3)
 
 
@@ -108,7 +108,7 @@ def test_tasks_in_different_subnets_reach_each_other(cluster: Cluster) -> None:
     cluster.wait_running("web", 6)
     for node in {task["Node"] for task in cluster.tasks("web")}:
         for container in cluster.containers("web", node):
-            run = partial(cluster.engine, "exec", container, *asks(6), node=node, check=False)
+            run = partial(cluster.engine, "exec", container, *request_loop(6), node=node, check=False)
             answers = wait_until_balanced(lambda run=run: run().stdout, 6, 6)
             assert len(set(re.findall(r"client=(10\.211\.\S+)", answers))) == 1, answers
 
@@ -234,7 +234,7 @@ def test_no_request_fails_when_daemons_and_leader_are_killed(cluster: Cluster) -
     load.assert_no_failures(min_requests=40)
 
 
-ASKING = """
+DNS_LOOP_SCRIPT = """
 while [ ! -e /tmp/enough ]; do
   if timeout 9 nslookup web > /tmp/said 2>&1 && grep -q "Address.*: *VIP" /tmp/said; then echo good
   else echo bad; cat /tmp/said; fi >> /tmp/asked
@@ -266,7 +266,7 @@ def test_dns_works_across_daemon_restart(cluster: Cluster, front: str) -> None:
         before = asked()
         wait_until(lambda: asked() > before + 5, 20, f"DNS responds {what}")
 
-    run("sh", "-c", ASKING.replace("VIP", vip.replace(".", "[.]")), detach=True)
+    run("sh", "-c", DNS_LOOP_SCRIPT.replace("VIP", vip.replace(".", "[.]")), detach=True)
     goes_on("at first")
     for _ in range(3):
         cluster.kill("w1", "daemon")

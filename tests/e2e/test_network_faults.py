@@ -18,11 +18,11 @@ from tests.e2e.traffic import http_get, wait_for_response
 pytestmark = [pytest.mark.full, pytest.mark.lab, pytest.mark.timeout(420)]
 
 PORT = 8090
-CROWD = int(os.environ.get("SWARMPY_TEST_CROWD", "100"))
+CONTAINER_COUNT = int(os.environ.get("SWARMPY_TEST_CROWD", "100"))
 """Containers started at once. 200 take twice as long on a slow host."""
 
 
-def doctor_finds_nothing(cluster: Cluster) -> bool:
+def doctor_is_healthy(cluster: Cluster) -> bool:
     done = cluster.swarmpy("net", "doctor", "--format", "json", check=False)
     return done.returncode == 0 and bool(json.loads(done.stdout)["healthy"])
 
@@ -63,7 +63,7 @@ def test_partitioned_node_is_bypassed_in_a_second_and_recovers(cluster: Cluster)
     labs.heal(cluster.lab)
     wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Ready", 30, "w2 is back")
     wait_until(lambda: not cluster.container_ids("web", "w2"), 30, "w2 runs nothing that runs elsewhere")
-    wait_until(lambda: doctor_finds_nothing(cluster), 60, "the doctor finds nothing")
+    wait_until(lambda: doctor_is_healthy(cluster), 60, "the doctor finds nothing")
     assert http_get(cluster, "c1", f"{cluster.lab.node('w2').address}:{PORT}")
     assert missed == 0
 
@@ -118,23 +118,23 @@ def test_deleted_namespace_is_recreated_and_containers_replaced(cluster: Cluster
     )
 
 
-@pytest.mark.timeout(120 + 8 * CROWD)
+@pytest.mark.timeout(120 + 8 * CONTAINER_COUNT)
 @pytest.mark.destructive
 def test_many_containers_start_at_once(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "crowd")
-    words = ["--network", "crowd", "--replicas", str(CROWD), "-p", f"{PORT}:80"]
+    words = ["--network", "crowd", "--replicas", str(CONTAINER_COUNT), "-p", f"{PORT}:80"]
     started = time.monotonic()
     cluster.create("web", *words)
-    cluster.wait_running("web", CROWD, seconds=6 * CROWD)
-    print(f"{CROWD} tasks run on an overlay and the mesh after {time.monotonic() - started:.1f} s")
+    cluster.wait_running("web", CONTAINER_COUNT, seconds=6 * CONTAINER_COUNT)
+    print(f"{CONTAINER_COUNT} tasks run on an overlay and the mesh after {time.monotonic() - started:.1f} s")
     addresses = Counter(
         address for network in ("crowd", "ingress") for address in _addresses(cluster, network)
     )
-    assert len(addresses) == 2 * CROWD, "each has its own address in each of its networks"
+    assert len(addresses) == 2 * CONTAINER_COUNT, "each has its own address in each of its networks"
     assert set(addresses.values()) == {1}
     for name in (*cluster.managers, *cluster.workers):
         assert wait_for_response(cluster, "c1", f"{cluster.lab.node(name).address}:{PORT}")
-    wait_until(lambda: doctor_finds_nothing(cluster), 60, "the doctor finds nothing")
+    wait_until(lambda: doctor_is_healthy(cluster), 60, "the doctor finds nothing")
     cluster.swarmpy("service", "rm", "web")
     wait_until(
         lambda: cluster.docker("network", "rm", "crowd", check=False).returncode == 0, 120, "it is removed"

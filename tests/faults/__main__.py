@@ -25,26 +25,36 @@ from collections.abc import Sequence
 from itertools import chain, islice
 from pathlib import Path
 
-from tests.bench_lab import own_lab
+from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
 from tests.faults import report
-from tests.faults.campaign import Outcome, campaign, deck, killing, lacks, named, rounds
+from tests.faults.campaign import (
+    Outcome,
+    campaign,
+    cases_for_kills,
+    missing_programs,
+    problem_lines,
+    rounds,
+    shuffled_round,
+)
 from tests.faults.cases import CASES, Case
-from tests.faults.harness import Field
+from tests.faults.harness import Harness
 from tests.faults.recorder import Recorder
-from tests.report import RELIABILITY, Report, flag
+from tests.report import RELIABILITY, Report, add_write_option
 
 
 def main() -> int:
     """Run the campaign."""
-    asked = _asked()
+    asked = _parse_args()
     if asked.list:
         for case in CASES.values():
             print(f"{case.name:28} {case.family}{'; keeps all containers' if case.keeps else ''}")
         return 0
     rng = random.Random(asked.seed)
     try:
-        chosen = killing(rng, asked.only, asked.kills) if asked.kills else deck(rng, asked.only)
+        chosen = (
+            cases_for_kills(rng, asked.only, asked.kills) if asked.kills else shuffled_round(rng, asked.only)
+        )
         earlier = report.load(asked.results) if asked.results else []
     except ValueError as error:
         print(error, file=sys.stderr)
@@ -52,7 +62,7 @@ def main() -> int:
     if not chosen:
         print(f"no case's name or family holds {asked.only!r}; --list names them", file=sys.stderr)
         return 2
-    missing = {case.name: lack for case in chosen if (lack := lacks(case))}
+    missing = {case.name: lack for case in chosen if (lack := missing_programs(case))}
     if missing:
         for name, lack in missing.items():
             print(f"NOTHING WAS SHOWN: {name}: {lack}", file=sys.stderr)
@@ -68,12 +78,12 @@ def main() -> int:
             *(f"{report.label(what)} (s)" for what in report.RECOVERED),
         )
         found.add(report.table(kept))
-    for line in named(outcomes):
+    for line in problem_lines(outcomes):
         print(f"FAILED: {line}")
-    return 1 if named(outcomes) else 0
+    return 1 if problem_lines(outcomes) else 0
 
 
-def _asked() -> argparse.Namespace:
+def _parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m tests.faults",
         description=__doc__,
@@ -97,7 +107,7 @@ def _asked() -> argparse.Namespace:
     parser.add_argument(
         "--results", type=Path, help="append outcomes to this file; the table is of all it holds"
     )
-    flag(parser)
+    add_write_option(parser)
     parser.add_argument(
         "--logs", type=Path, default=Path(tempfile.gettempdir()) / f"swarmpy-faults-{os.getpid()}",
         help="where the daemons' logs of a failed case go (default: %(default)s)",
@@ -118,7 +128,7 @@ def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) 
         print(f"[{time.monotonic() - started:6.1f}s] {line}", flush=True)
 
     outcomes: list[Outcome] = []
-    with own_lab(f"faults-{os.getpid()}") as lab:
+    with temporary_lab(f"faults-{os.getpid()}") as lab:
         cluster = Cluster(lab)
         sockets = [
             Path(cluster.socket(manager, "SWARMPY_HOST").removeprefix("unix://"))
@@ -127,11 +137,11 @@ def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) 
         recorder = Recorder(sockets, asked.seed)
         recorder.begin()
         try:
-            field = Field(cluster, recorder, rng)
+            field = Harness(cluster, recorder, rng)
             for outcome in campaign(field, cases, budget=budget, logs=asked.logs, tell=tell):
                 outcomes.append(outcome)
                 if asked.results:
-                    report.keep(asked.results, outcome)
+                    report.append(asked.results, outcome)
         finally:
             recorder.end()
     return outcomes

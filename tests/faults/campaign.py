@@ -25,7 +25,7 @@ from tests.e2e.cluster import wait_until
 from tests.e2e.traffic import traffic, wait_for_response
 from tests.faults import disks, upgrades  # noqa: F401 - importing registers their cases
 from tests.faults.cases import CASES, Case
-from tests.faults.harness import LONGEST, PATIENCE, PORT, Containers, Field
+from tests.faults.harness import MAX_DOWNTIME, PORT, WAIT_TIMEOUT, Containers, Harness
 
 RATE = 20.0
 """Requests per second sent to the published port during a case."""
@@ -62,7 +62,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     """The cluster did not recover or a client died, so no further case can run."""
 
 
-def deck(rng: random.Random, only: Sequence[str]) -> list[Case]:
+def shuffled_round(rng: random.Random, only: Sequence[str]) -> list[Case]:
     """Return one shuffled round, with each case repeated by its weight. An exact name selects only that
     case.
     """
@@ -78,14 +78,14 @@ def deck(rng: random.Random, only: Sequence[str]) -> list[Case]:
 def rounds(rng: random.Random, only: Sequence[str]) -> Iterator[Case]:
     """Yield rounds of cases indefinitely."""
     while True:
-        yield from deck(rng, only)
+        yield from shuffled_round(rng, only)
 
 
-def killing(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
+def cases_for_kills(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
     """Select cases that add up to exactly `kills` kills. Raises ValueError if that is impossible."""
     cards: list[Case] = []
     while kills:
-        fitting = [entry for entry in deck(rng, only) if 0 < entry.kills <= kills]
+        fitting = [entry for entry in shuffled_round(rng, only) if 0 < entry.kills <= kills]
         if not fitting:
             raise ValueError(f"{kills} more kills cannot be made of these cases")
         for item in fitting:
@@ -95,13 +95,13 @@ def killing(rng: random.Random, only: Sequence[str], kills: int) -> list[Case]:
     return cards
 
 
-def lacks(case: Case) -> str:
+def missing_programs(case: Case) -> str:
     """Return a message naming the programs that the case needs and this host lacks, or ""."""
     missing = [name for name in case.needs if shutil.which(name) is None]
     return f"{' '.join(missing)} is not installed: apt-get install {' '.join(missing)}" if missing else ""
 
 
-def play(case: Case, field: Field) -> Outcome:
+def run_case(case: Case, field: Harness) -> Outcome:
     """Run one case on a healthy cluster and check the result."""
     field.begin()
     field.recorder.forget()
@@ -114,20 +114,20 @@ def play(case: Case, field: Field) -> Outcome:
             case.play(field)
             field.figures["whole again"] = field.await_whole()
         if case.keeps:
-            restarts = None if field.away > PATIENCE else differences(before, field.containers())
+            restarts = None if field.away > MAX_DOWNTIME else differences(before, field.containers())
             if restarts:
                 problems.append(f"{restarts} containers were restarted, removed or made")
     except Exception as error:  # any error becomes the case's result
         problems.append(f"{type(error).__name__}: {error}")
         traceback.print_exc()
-        hopeless = not rescue(field)
+        hopeless = not recover(field)
         problems += ["the cluster did not come back"] * hopeless
     problems += field.problems + field.recorder.problems()
     if dead := field.recorder.dead():
         problems.append(f"clients ended for good: {', '.join(dead)}")
     result = load.result if load is not None else {}
     if case.keeps:
-        problems += unanswered(result)
+        problems += request_problems(result)
     return Outcome(
         case=case.name, family=case.family, date=f"{datetime.now(UTC):%Y-%m-%d}", commit=commit(),
         load=os.getloadavg()[0], patience=field.recorder.timeout, seconds=time.monotonic() - started,
@@ -145,14 +145,14 @@ def commit() -> str:
     return "-"
 
 
-def unanswered(result: dict[str, Any]) -> list[str]:
+def request_problems(result: dict[str, Any]) -> list[str]:
     """Return the problems in a load generator's result."""
     if not result.get("sent"):
         return ["no request was sent" if result else "nobody knows what came of the requests"]
     return [f"{result['failed']} requests failed: {result['failures'][:3]}"] if result["failed"] else []
 
 
-def targets(field: Field) -> list[str]:
+def targets(field: Harness) -> list[str]:
     """Return the published port's address on every node."""
     return [f"{field.lab.node(name).address}:{PORT}" for name in field.members]
 
@@ -162,7 +162,7 @@ def differences(before: Containers, after: Containers) -> int:
     return sum(len(set(before[name].items()) ^ set(after[name].items())) for name in before)
 
 
-def rescue(field: Field) -> bool:
+def recover(field: Harness) -> bool:
     """Undo the faults of an aborted case. Return whether the cluster is healthy again."""
     try:
         for name in field.members:
@@ -171,7 +171,7 @@ def rescue(field: Field) -> bool:
                     labs.thaw(field.lab, field.lab.node(name), what)
         field.heal()
         field.cluster.start_all()
-        wait_until(field.whole, 2 * LONGEST, "the cluster is whole again")
+        wait_until(field.whole, 2 * WAIT_TIMEOUT, "the cluster is whole again")
     except Exception:
         traceback.print_exc()
         return False
@@ -179,7 +179,7 @@ def rescue(field: Field) -> bool:
 
 
 def campaign(
-    field: Field, cases: Iterable[Case], *, budget: float, logs: Path, tell: Callable[[str], None]
+    field: Harness, cases: Iterable[Case], *, budget: float, logs: Path, tell: Callable[[str], None]
 ) -> Iterator[Outcome]:
     """Run `cases` until `budget` seconds have passed or the cluster fails to recover."""
     begin(field)
@@ -187,17 +187,17 @@ def campaign(
     for case in cases:
         if time.monotonic() > end:
             return
-        outcome = play(case, field)
+        outcome = run_case(case, field)
         tell(describe(outcome))
         yield outcome
         if outcome.problems:
-            keep_logs(field.lab, logs / f"{case.name}-{time.strftime('%H%M%S')}")
+            save_logs(field.lab, logs / f"{case.name}-{time.strftime('%H%M%S')}")
         if outcome.hopeless:
             tell("THE CAMPAIGN ENDS HERE: no case can follow that one")
             return
 
 
-def begin(field: Field) -> None:
+def begin(field: Harness) -> None:
     """Create the monitored services and wait until they respond."""
     field.prepare()
     for target in targets(field):
@@ -214,7 +214,7 @@ def describe(outcome: Outcome) -> str:
     return line + "".join(f"\n    PROBLEM {text}" for text in outcome.problems)
 
 
-def keep_logs(lab: Lab, directory: Path) -> None:
+def save_logs(lab: Lab, directory: Path) -> None:
     """Copy the daemon logs to `directory` for debugging."""
     directory.mkdir(parents=True, exist_ok=True)
     for node in lab.members:
@@ -224,6 +224,6 @@ def keep_logs(lab: Lab, directory: Path) -> None:
     print(f"    the daemons' logs are in {directory}", file=sys.stderr, flush=True)
 
 
-def named(outcomes: Sequence[Outcome]) -> list[str]:
+def problem_lines(outcomes: Sequence[Outcome]) -> list[str]:
     """Return all problems, each prefixed with its case name."""
     return [f"{outcome.case}: {text}" for outcome in outcomes for text in outcome.problems]

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from swarmpy.lab import lab as labs
 from tests.faults.evidence import frames_lost
-from tests.faults.harness import LONGEST, PATIENCE, Field
+from tests.faults.harness import MAX_DOWNTIME, WAIT_TIMEOUT, Harness
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class Case:
 
     name: str
     family: str
-    play: Callable[[Field], None]
+    play: Callable[[Harness], None]
     keeps: bool
     weight: int
     needs: tuple[str, ...]
@@ -43,10 +43,10 @@ def case(
     weight: int = 1,
     needs: tuple[str, ...] = (),
     kills: int = 0,
-) -> Callable[[Callable[[Field], None]], Callable[[Field], None]]:
+) -> Callable[[Callable[[Harness], None]], Callable[[Harness], None]]:
     """Register a case."""
 
-    def register(play: Callable[[Field], None]) -> Callable[[Field], None]:
+    def register(play: Callable[[Harness], None]) -> Callable[[Harness], None]:
         CASES[name] = Case(name, family, play, keeps, weight, needs, kills)
         return play
 
@@ -56,7 +56,7 @@ def case(
 # ---------------------------------------------------------------- processes and nodes
 
 
-def _daemons(field: Field, *names: str) -> None:
+def _daemons(field: Harness, *names: str) -> None:
     field.kill(names, "daemon")
     field.await_write()
     field.nap(0, 0.3)
@@ -64,47 +64,47 @@ def _daemons(field: Field, *names: str) -> None:
 
 
 @case("daemon-leader", "kill -9 of daemons", keeps=True, weight=5, kills=1)
-def daemon_leader(field: Field) -> None:
+def daemon_leader(field: Harness) -> None:
     _daemons(field, field.leader())
 
 
 @case("daemon-follower", "kill -9 of daemons", keeps=True, kills=1)
-def daemon_follower(field: Field) -> None:
+def daemon_follower(field: Harness) -> None:
     _daemons(field, field.follower())
 
 
 @case("daemon-worker", "kill -9 of daemons", keeps=True, kills=1)
-def daemon_worker(field: Field) -> None:
+def daemon_worker(field: Harness) -> None:
     _daemons(field, field.worker())
 
 
 @case("daemon-leader-and-workers", "kill -9 of daemons", keeps=True, weight=3, kills=3)
-def daemon_leader_and_workers(field: Field) -> None:
+def daemon_leader_and_workers(field: Harness) -> None:
     _daemons(field, field.leader(), *field.cluster.workers)
 
 
 @case("daemon-all", "kill -9 of daemons", keeps=True, weight=3, kills=5)
-def daemon_all(field: Field) -> None:
+def daemon_all(field: Harness) -> None:
     field.kill(field.members, "daemon")
     field.start(field.members, "daemon")
     field.await_write("from starting them to the first write", field.mended_at)
 
 
 @case("daemon-slow", "kill -9 of daemons", keeps=True, kills=1)
-def daemon_slow(field: Field) -> None:
+def daemon_slow(field: Harness) -> None:
     """The daemon stays down for longer than the heartbeat timeout."""
     name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     field.nap(4.6, 5)
     down = field.rows()[name]["Status"]["State"] == "down"
-    if down and time.monotonic() - field.struck_at < PATIENCE:  # a later response is inconclusive
+    if down and time.monotonic() - field.struck_at < MAX_DOWNTIME:  # a later response is inconclusive
         field.problems.append(f"{name} is down, though its machine answers")
     field.start([name], "daemon")
     field.await_write()
 
 
 @case("daemon-restarts", "restarts, one node after the other", keeps=True)
-def daemon_restarts(field: Field) -> None:
+def daemon_restarts(field: Harness) -> None:
     """Restart every daemon gracefully, one at a time."""
     for name in field.rng.sample(field.members, len(field.members)):
         field.strike(name)
@@ -114,7 +114,7 @@ def daemon_restarts(field: Field) -> None:
 
 
 @case("engine", "kill -9 of Engines", keeps=True, weight=2, kills=1)
-def engine(field: Field) -> None:
+def engine(field: Harness) -> None:
     name = field.rng.choice(field.members)
     field.kill([name], "engine")
     field.nap(0, 2)
@@ -122,7 +122,7 @@ def engine(field: Field) -> None:
     field.await_write()
 
 
-def _node(field: Field, name: str) -> None:
+def _node(field: Harness, name: str) -> None:
     field.settle(name)
     field.kill([name], "node")
     field.await_write()
@@ -131,28 +131,28 @@ def _node(field: Field, name: str) -> None:
 
 
 @case("node-leader", "whole machines killed", kills=1)
-def node_leader(field: Field) -> None:
+def node_leader(field: Harness) -> None:
     _node(field, field.leader())
 
 
 @case("node-follower", "whole machines killed", kills=1)
-def node_follower(field: Field) -> None:
+def node_follower(field: Harness) -> None:
     _node(field, field.follower())
 
 
 @case("node-worker", "whole machines killed", weight=2, kills=1)
-def node_worker(field: Field) -> None:
+def node_worker(field: Harness) -> None:
     _node(field, field.worker())
 
 
 @case("node-all", "whole machines killed", kills=5)
-def node_all(field: Field) -> None:
+def node_all(field: Harness) -> None:
     field.kill(field.members, "node")
     field.start(field.members, "node")  # each is ready once there is a leader
     field.await_write("from starting them to the first write", field.mended_at)
 
 
-def _frozen(field: Field, name: str, least: float, most: float) -> None:
+def _frozen(field: Harness, name: str, least: float, most: float) -> None:
     field.strike(name)
     field.freeze(name)
     try:
@@ -164,28 +164,28 @@ def _frozen(field: Field, name: str, least: float, most: float) -> None:
 
 
 @case("stop-leader", "daemons stopped and continued", keeps=True)
-def stop_leader(field: Field) -> None:
+def stop_leader(field: Harness) -> None:
     _frozen(field, field.leader(), 0.2, 2)
 
 
 @case("stop-follower", "daemons stopped and continued", keeps=True)
-def stop_follower(field: Field) -> None:
+def stop_follower(field: Harness) -> None:
     _frozen(field, field.follower(), 0.2, 2)
 
 
 @case("stop-worker", "daemons stopped and continued", keeps=True)
-def stop_worker(field: Field) -> None:
+def stop_worker(field: Harness) -> None:
     _frozen(field, field.worker(), 0.2, 2)
 
 
 @case("stop-long", "daemons stopped and continued")
-def stop_long(field: Field) -> None:
+def stop_long(field: Harness) -> None:
     """Stop the daemon until its node is marked down, although it answers TCP probes."""
     _frozen(field, field.rng.choice(field.members), 11, 15)
 
 
 @case("stop-engine", "Engines stopped and continued", keeps=True)
-def stop_engine(field: Field) -> None:
+def stop_engine(field: Harness) -> None:
     """The Engine is unresponsive but loses no state."""
     name = field.rng.choice(field.members)
     node = field.lab.node(name)
@@ -203,7 +203,7 @@ def stop_engine(field: Field) -> None:
 # ---------------------------------------------------------------- network
 
 
-def _cut(field: Field, near: list[str], far: list[str], *, one_way: bool = False, last: float = 6) -> None:
+def _cut(field: Harness, near: list[str], far: list[str], *, one_way: bool = False, last: float = 6) -> None:
     with frames_lost(field):
         field.cut(near, far, one_way=one_way)
         field.strike(*near)  # only now: writes may be acknowledged while the partition is set up
@@ -214,30 +214,30 @@ def _cut(field: Field, near: list[str], far: list[str], *, one_way: bool = False
 
 
 @case("cut-leader", "partitions")
-def cut_leader(field: Field) -> None:
+def cut_leader(field: Harness) -> None:
     """Isolate the leader."""
     _cut(field, [field.leader()], [])
 
 
 @case("cut-minority", "partitions")
-def cut_minority(field: Field) -> None:
+def cut_minority(field: Harness) -> None:
     """Partition the leader and a worker from the rest."""
     _cut(field, [field.leader(), field.worker()], [])
 
 
 @case("cut-follower", "partitions")
-def cut_follower(field: Field) -> None:
+def cut_follower(field: Harness) -> None:
     _cut(field, [field.follower()], [])
 
 
 @case("cut-bridge", "partitions")
-def cut_bridge(field: Field) -> None:
+def cut_bridge(field: Harness) -> None:
     """Partition the leader from one manager. The third manager reaches both."""
     _cut(field, [field.leader()], [field.follower()])
 
 
 @case("cut-workers", "partitions")
-def cut_workers(field: Field) -> None:
+def cut_workers(field: Harness) -> None:
     """Partition both workers until they are marked down."""
     field.settle(field.cluster.workers[0])
     field.strike(*field.cluster.workers)
@@ -250,7 +250,7 @@ def cut_workers(field: Field) -> None:
 
 
 @case("cut-all", "partitions")
-def cut_all(field: Field) -> None:
+def cut_all(field: Harness) -> None:
     """Isolate every node, so that there is no leader and no write succeeds."""
     field.strike(*field.members)
     with frames_lost(field):
@@ -263,26 +263,26 @@ def cut_all(field: Field) -> None:
 
 
 @case("cut-deaf", "one-way partitions")
-def cut_deaf(field: Field) -> None:
+def cut_deaf(field: Harness) -> None:
     """The leader can send but not receive."""
     leader = field.leader()
     _cut(field, field.others(leader), [leader], one_way=True)
 
 
 @case("cut-dumb", "one-way partitions")
-def cut_dumb(field: Field) -> None:
+def cut_dumb(field: Harness) -> None:
     """The leader can receive but not send."""
     leader = field.leader()
     _cut(field, [leader], field.others(leader), one_way=True)
 
 
 @case("cut-one-way-bridge", "one-way partitions")
-def cut_one_way_bridge(field: Field) -> None:
+def cut_one_way_bridge(field: Harness) -> None:
     """One manager receives nothing from the leader."""
     _cut(field, [field.leader()], [field.follower()], one_way=True)
 
 
-def _lossy(field: Field, percent: float, seconds: float) -> None:
+def _lossy(field: Harness, percent: float, seconds: float) -> None:
     field.strike(field.rng.choice(field.members))
     try:
         with frames_lost(field):
@@ -296,25 +296,25 @@ def _lossy(field: Field, percent: float, seconds: float) -> None:
         field.heal()
 
 
-def _all_ready(field: Field) -> bool:
+def _all_ready(field: Harness) -> bool:
     return all(row["Status"]["State"] == "ready" for row in field.rows().values())
 
 
 @case("loss-5", "packet loss", keeps=False)
-def loss_5(field: Field) -> None:
+def loss_5(field: Harness) -> None:
     """With 5% frame loss on each link, no node may be marked down."""
     _lossy(field, 2.5, 10)
 
 
 @case("loss-20", "packet loss")
-def loss_20(field: Field) -> None:
+def loss_20(field: Harness) -> None:
     _lossy(field, 10, 8)
 
 
 # ---------------------------------------------------------------- identities
 
 
-def _steal(field: Field, thief: str, owner: str) -> None:
+def _steal(field: Harness, thief: str, owner: str) -> None:
     """Run `thief`'s daemon with a copy of `owner`'s state directory while `owner` keeps running."""
     state, kept = field.home(thief), field.home(thief).with_name("kept")
     field.end(thief)
@@ -346,15 +346,15 @@ def _empty(directory) -> None:
 
 
 @case("stolen-worker", "stolen identities")
-def stolen_worker(field: Field) -> None:
+def stolen_worker(field: Harness) -> None:
     thief, owner = field.rng.sample(field.cluster.workers, 2)
     _steal(field, thief, owner)
 
 
 @case("stolen-manager", "stolen identities")
-def stolen_manager(field: Field) -> None:
+def stolen_manager(field: Harness) -> None:
     """Run a worker with a copy of a manager's state, including its journal and Raft member ID."""
     _steal(field, field.worker(), field.follower())
 
 
-__all__ = ["CASES", "LONGEST", "Case", "case"]
+__all__ = ["CASES", "WAIT_TIMEOUT", "Case", "case"]

@@ -17,87 +17,91 @@ from swarmpy.lab import nodes
 from swarmpy.pki.encryption import KEY_FILE
 from tests.e2e.cluster import wait_until
 from tests.faults.cases import case
-from tests.faults.evidence import ahead, syncs_hit
-from tests.faults.harness import LONGEST, Field, undone
+from tests.faults.evidence import assert_syncs_hit, clock_offset
+from tests.faults.harness import WAIT_TIMEOUT, Harness, with_undo
 
 STATE = "/var/lib/swarmpy"
-OWN = "/run/small"
-ROOM = 6
+SMALL_DISK = "/run/small"
+HEADROOM_MB = 6
 """Megabytes on the small disk beyond twice the node's state. Each start rewrites the journal."""
 FAKETIME = "*/faketime/libfaketimeMT.so.1"
 """Glob below /usr/lib that matches any architecture."""
 
 
-def _in(field: Field, name: str, script: str) -> str:
+def _run_on(field: Harness, name: str, script: str) -> str:
     done = labs.run_on_node(field.lab, name, ["sh", "-ec", script])
     assert done.returncode == 0, f"{name}: {script}: {done.stderr}"
     return done.stdout
 
 
 @contextmanager
-def small_disk(field: Field, name: str) -> Iterator[None]:
+def small_disk(field: Harness, name: str) -> Iterator[None]:
     """Move the node's state to a separate file system of a few megabytes."""
     field.end(name)
-    kept = int(_in(field, name, f"du -sm {STATE}").split()[0])
-    _in(field, name, f"mkdir {OWN} && mount -t tmpfs -o size={2 * kept + ROOM}m small {OWN}"
-        f" && cp -a {STATE}/. {OWN}/ && mount --bind {OWN} {STATE}")  # fmt: skip
+    kept = int(_run_on(field, name, f"du -sm {STATE}").split()[0])
+    _run_on(field, name, f"mkdir {SMALL_DISK} && mount -t tmpfs -o size={2 * kept + HEADROOM_MB}m small {SMALL_DISK}"
+        f" && cp -a {STATE}/. {SMALL_DISK}/ && mount --bind {SMALL_DISK} {STATE}")  # fmt: skip
 
     def leave() -> None:
         if nodes.find_program(field.lab, field.lab.node(name), "daemon") is not None:
             field.end(name)
-        _in(field, name, f"rm -f {OWN}/ballast && umount -l {STATE} && find {STATE} -mindepth 1 -delete"
-            f" && cp -a {OWN}/. {STATE}/ && umount -l {OWN} && rmdir {OWN}")  # fmt: skip
+        _run_on(field, name, f"rm -f {SMALL_DISK}/ballast && umount -l {STATE} && find {STATE} -mindepth 1 -delete"
+            f" && cp -a {SMALL_DISK}/. {STATE}/ && umount -l {SMALL_DISK} && rmdir {SMALL_DISK}")  # fmt: skip
         field.start([name], "daemon")
 
-    with undone(leave):
+    with with_undo(leave):
         field.start([name], "daemon")
-        wait_until(field.whole, LONGEST, f"{name} runs on a small disk")
+        wait_until(field.whole, WAIT_TIMEOUT, f"{name} runs on a small disk")
         yield
 
 
-def _fill(field: Field, name: str) -> None:
-    _in(field, name, f"dd if=/dev/zero of={OWN}/ballast bs=4096 2>/dev/null || true")
+def _fill(field: Harness, name: str) -> None:
+    _run_on(field, name, f"dd if=/dev/zero of={SMALL_DISK}/ballast bs=4096 2>/dev/null || true")
 
 
-def _says(field: Field, name: str, *words: str) -> bool:
+def _reports_error(field: Harness, name: str, *words: str) -> bool:
     """Return whether the node reports an error that contains one of `words`."""
     said = field.info(name)
     return said["LocalNodeState"] == "error" and any(word in said["Error"] for word in words)
 
 
-def _full(field: Field, name: str, *, leads: bool) -> None:
+def _full(field: Harness, name: str, *, leads: bool) -> None:
     with small_disk(field, name):
         if leads:
             field.lead(name)
         field.strike(name)
         _fill(field, name)
-        wait_until(lambda: _says(field, name, "disk is full"), LONGEST, f"{name} says that its disk is full")
+        wait_until(
+            lambda: _reports_error(field, name, "disk is full"),
+            WAIT_TIMEOUT,
+            f"{name} says that its disk is full",
+        )
         field.await_write(since=time.monotonic())
         # The journal's last page may fit a few more writes, so measure the longest pause.
         field.figures["next write"] = field.recorder.longest_pause(field.struck_at)
         field.nap(0, 3)
         field.repair()
-        _in(field, name, f"rm {OWN}/ballast")
+        _run_on(field, name, f"rm {SMALL_DISK}/ballast")
         wait_until(
-            lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on with room"
+            lambda: field.info(name)["LocalNodeState"] == "active", WAIT_TIMEOUT, f"{name} goes on with room"
         )
         field.figures["room to recovery"] = time.monotonic() - field.mended_at
-        wait_until(field.whole, LONGEST, "the cluster is whole")
+        wait_until(field.whole, WAIT_TIMEOUT, "the cluster is whole")
         field.count("disks filled")
 
 
 @case("disk-full-leader", "full disks", keeps=True)
-def disk_full_leader(field: Field) -> None:
+def disk_full_leader(field: Harness) -> None:
     _full(field, field.leader(), leads=True)
 
 
 @case("disk-full-follower", "full disks", keeps=True)
-def disk_full_follower(field: Field) -> None:
+def disk_full_follower(field: Harness) -> None:
     _full(field, field.follower(), leads=False)
 
 
 @contextmanager
-def traced(field: Field, name: str, injection: str) -> Iterator[None]:
+def traced(field: Harness, name: str, injection: str) -> Iterator[None]:
     """Inject `injection` into the daemon's sync calls with strace."""
     notes = field.lab.folder / "strace"
     process = nodes.find_program(field.lab, field.lab.node(name), "daemon")
@@ -112,14 +116,14 @@ def traced(field: Field, name: str, injection: str) -> Iterator[None]:
         field.repair()
         tracer.send_signal(signal.SIGINT)
         tracer.wait(20)
-    syncs_hit(field, notes)
+    assert_syncs_hit(field, notes)
 
 
 def _traced(pid: int) -> bool:
     return "TracerPid:\t0\n" not in Path(f"/proc/{pid}/status").read_text()
 
 
-def _slow(field: Field, name: str) -> None:
+def _slow(field: Harness, name: str) -> None:
     milliseconds = field.rng.choice([100, 500, 2000])
     with traced(field, name, f"delay_enter={1000 * milliseconds}"):
         field.strike(name)
@@ -129,25 +133,29 @@ def _slow(field: Field, name: str) -> None:
 
 
 @case("disk-slow-leader", "slow disks", keeps=True, needs=("strace",))
-def disk_slow_leader(field: Field) -> None:
+def disk_slow_leader(field: Harness) -> None:
     """Each sync takes 0.1, 0.5 or 2 seconds."""
     _slow(field, field.leader())
 
 
 @case("disk-slow-follower", "slow disks", keeps=True, needs=("strace",))
-def disk_slow_follower(field: Field) -> None:
+def disk_slow_follower(field: Harness) -> None:
     _slow(field, field.follower())
 
 
 @case("disk-fails", "failing disks", keeps=True, needs=("strace",))
-def disk_fails(field: Field) -> None:
+def disk_fails(field: Harness) -> None:
     """The leader's syncs fail with EIO."""
     name = field.leader()
     with traced(field, name, "error=EIO"):
         field.strike(name)
-        wait_until(lambda: _says(field, name, "disk failed"), LONGEST, f"{name} says that its disk failed")
+        wait_until(
+            lambda: _reports_error(field, name, "disk failed"),
+            WAIT_TIMEOUT,
+            f"{name} says that its disk failed",
+        )
         field.await_write()
-    wait_until(lambda: field.info(name)["LocalNodeState"] == "active", LONGEST, f"{name} goes on")
+    wait_until(lambda: field.info(name)["LocalNodeState"] == "active", WAIT_TIMEOUT, f"{name} goes on")
     field.figures["mended to recovery"] = time.monotonic() - field.mended_at
     field.count("disks failed")
 
@@ -171,7 +179,7 @@ def damage(data: bytes, rng: random.Random) -> bytes:
     return bytes(spoilt)
 
 
-def _spoil(field: Field, name: str, pattern: str) -> tuple[Path, bytes]:
+def _corrupt_newest(field: Harness, name: str, pattern: str) -> tuple[Path, bytes]:
     """Corrupt the newest file that matches `pattern`. Return its path and original content."""
     path = max(field.home(name).glob(pattern))
     whole = path.read_bytes()
@@ -179,14 +187,14 @@ def _spoil(field: Field, name: str, pattern: str) -> tuple[Path, bytes]:
     return path, whole
 
 
-def _corrupt(field: Field, pattern: str, *, works: bool = True) -> None:
+def _corrupt(field: Harness, pattern: str, *, works: bool = True) -> None:
     """Corrupt a file of a stopped follower, which must then report an error, and recover once it is restored.
 
     `works` is whether its agent keeps running.
     """
     name = field.follower()
     field.kill([name], "daemon")
-    path, whole = _spoil(field, name, pattern)
+    path, whole = _corrupt_newest(field, name, pattern)
     field.start([name], "daemon", joins=works)
     wait_until(
         lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in {path.name}"
@@ -200,29 +208,29 @@ def _corrupt(field: Field, pattern: str, *, works: bool = True) -> None:
 
 
 @case("damaged-journal", "damaged files", keeps=True)
-def damaged_journal(field: Field) -> None:
+def damaged_journal(field: Harness) -> None:
     _corrupt(field, "raft/journal/*.log")
 
 
 @case("damaged-key", "damaged files")
-def damaged_key(field: Field) -> None:
+def damaged_key(field: Harness) -> None:
     """Without its identity or node record, a node runs nothing, not even its agent, and is marked down."""
     _corrupt(field, "pki/identity.sealed", works=False)
 
 
 @case("damaged-data-key", "damaged files")
-def damaged_data_key(field: Field) -> None:
+def damaged_data_key(field: Harness) -> None:
     """Corrupt the key that encrypts all the others."""
     _corrupt(field, KEY_FILE, works=False)
 
 
 @case("damaged-record", "damaged files")
-def damaged_record(field: Field) -> None:
+def damaged_record(field: Harness) -> None:
     _corrupt(field, "node.json", works=False)
 
 
 @case("damaged-snapshot", "damaged files", keeps=True)
-def damaged_snapshot(field: Field) -> None:
+def damaged_snapshot(field: Harness) -> None:
     """Force a snapshot with large writes if there is none yet, then corrupt it."""
     client = docker.APIClient(base_url=field.cluster.socket(field.follower(), "SWARMPY_HOST"), timeout=60)
 
@@ -236,16 +244,16 @@ def damaged_snapshot(field: Field) -> None:
     nothing = docker.types.TaskTemplate(docker.types.ContainerSpec("registry:5000/web:1"))
     mode = docker.types.ServiceMode("replicated", replicas=0)
     with closing(client):
-        wait_until(there, 4 * LONGEST, "each manager has a snapshot")
+        wait_until(there, 4 * WAIT_TIMEOUT, "each manager has a snapshot")
     _corrupt(field, "raft/snapshot/*.img")
 
 
 @case("damaged-journal-new-seat", "damaged files", keeps=True)
-def damaged_journal_new_seat(field: Field) -> None:
+def damaged_journal_new_member(field: Harness) -> None:
     """Recover without a backup of the file, by demoting and promoting the node."""
     name = field.follower()
     field.kill([name], "daemon")
-    _spoil(field, name, "raft/journal/*.log")
+    _corrupt_newest(field, name, "raft/journal/*.log")
     field.start([name], "daemon")
     wait_until(
         lambda: field.info(name)["LocalNodeState"] == "error", 20, f"{name} notices damage in its journal"
@@ -253,22 +261,22 @@ def damaged_journal_new_seat(field: Field) -> None:
     other = field.rng.choice([manager for manager in field.cluster.managers if manager != name])
     field.repair()
     field.cluster.swarmpy("node", "demote", name, node=other)
-    wait_until(lambda: not field.info(name)["ControlAvailable"] and not field.info(name)["Error"], LONGEST,
+    wait_until(lambda: not field.info(name)["ControlAvailable"] and not field.info(name)["Error"], WAIT_TIMEOUT,
           f"{name} is a worker")  # fmt: skip
     field.cluster.swarmpy("node", "promote", name, node=other)
-    wait_until(lambda: field.info(name)["ControlAvailable"], LONGEST, f"{name} is a manager again")
+    wait_until(lambda: field.info(name)["ControlAvailable"], WAIT_TIMEOUT, f"{name} is a manager again")
     field.await_write()
     field.count("files damaged")
 
 
 @case("damaged-agent", "damaged files", keeps=True)
-def damaged_agent(field: Field) -> None:
+def damaged_agent(field: Harness) -> None:
     """The agent's files are only a cache: containers are identified by their labels."""
     name = field.rng.choice(field.members)
     field.kill([name], "daemon")
     for pattern in ("agent/tasks", "agent/networks"):
         if any(field.home(name).glob(pattern)):
-            _spoil(field, name, pattern)
+            _corrupt_newest(field, name, pattern)
             field.count("files damaged")
     field.start([name], "daemon")
     field.await_write()
@@ -278,7 +286,7 @@ def damaged_agent(field: Field) -> None:
 
 
 @case("clock", "clocks that jump", keeps=True, needs=("faketime",))
-def clock(field: Field) -> None:
+def clock(field: Harness) -> None:
     """Step the clocks of the leader and another node by up to an hour in either direction, then restore them.
 
     This uses libfaketime, because namespaces cannot offset the wall clock.
@@ -292,7 +300,7 @@ def clock(field: Field) -> None:
         for name in names:
             field.restart_daemon(name)
 
-    with undone(back):
+    with with_undo(back):
         for name in names:
             _set(times[name], 0)
             field.end(name)
@@ -300,10 +308,10 @@ def clock(field: Field) -> None:
             # Read the file at most once a second; reading it on every clock call would stall the daemon.
             under += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
             field.start([name], "daemon", under=under)
-            wait_until(field.whole, LONGEST, f"{name} runs with a clock of its own")
+            wait_until(field.whole, WAIT_TIMEOUT, f"{name} runs with a clock of its own")
         while field.leader() not in names:  # the restart moved leadership
             field.restart(field.leader())
-            wait_until(field.whole, LONGEST, "the cluster is whole")
+            wait_until(field.whole, WAIT_TIMEOUT, "the cluster is whole")
         leader = field.leader()
         _move_clocks(field, times, field.rng.choice([-3500, -300, 300, 3600]))
         field.strike(*names)
@@ -315,11 +323,13 @@ def clock(field: Field) -> None:
         field.count("clocks moved", len(names))
 
 
-def _move_clocks(field: Field, times: dict[str, Path], seconds: int) -> None:
+def _move_clocks(field: Harness, times: dict[str, Path], seconds: int) -> None:
     """Set the clock offsets and wait until each daemon reports the new time."""
     for path in times.values():
         _set(path, seconds)
-    wait_until(lambda: all(abs(ahead(field, name) - seconds) < 5 for name in times), 20, "the clocks move")
+    wait_until(
+        lambda: all(abs(clock_offset(field, name) - seconds) < 5 for name in times), 20, "the clocks move"
+    )
 
 
 def _set(path: Path, seconds: int) -> None:

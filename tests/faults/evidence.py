@@ -14,7 +14,7 @@ import docker
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import SWITCH
 from swarmpy.lab.processes import run
-from tests.faults.harness import Field
+from tests.faults.harness import Harness
 
 TABLE = "table bridge evidence"
 COUNTERS = f"""{TABLE}
@@ -30,7 +30,7 @@ TAMPERED = re.compile(r"\((?:DELAYED|INJECTED)\)")
 
 
 @contextmanager
-def frames_lost(field: Field) -> Iterator[None]:
+def frames_lost(field: Harness) -> Iterator[None]:
     """Assert that the switch drops frames during the block."""
     _nft(field, COUNTERS)
     yield
@@ -39,19 +39,19 @@ def frames_lost(field: Field) -> Iterator[None]:
     field.count("frames lost", came - went)
 
 
-def _nft(field: Field, text: str) -> str:
+def _nft(field: Harness, text: str) -> str:
     switch = nodes.require_running(field.lab, field.lab.node(SWITCH))
     return run(["nsenter", "-t", str(switch.pid), "-n", "nft", "-f", "-"], text=text)
 
 
-def ahead(field: Field, name: str) -> float:
+def clock_offset(field: Harness, name: str) -> float:
     """Return the seconds by which a daemon's clock is ahead of this host's, from its Date header."""
     with closing(docker.APIClient(base_url=f"unix://{field.socket(name)}", timeout=20)) as client:
         date = client.get(f"{client.base_url}/_ping").headers["Date"]
     return parsedate_to_datetime(date).timestamp() - time.time()
 
 
-def syncs_hit(field: Field, notes: Path) -> None:
+def assert_syncs_hit(field: Harness, notes: Path) -> None:
     """Assert that the strace output in `notes` shows a delayed or failed sync."""
     hit = len(TAMPERED.findall(notes.read_text()))
     assert hit, "no sync was delayed, and none failed"

@@ -23,20 +23,20 @@ STEADY, EVERY, PULSE = "steady", "every", "pulse"
 REPLICAS = 5
 PORT = 8080
 WATCHED = (STEADY, EVERY)
-LONGEST = 60.0
+WAIT_TIMEOUT = 60.0
 """Default timeout for waits, in seconds."""
-PATIENCE = 9.0
+MAX_DOWNTIME = 9.0
 """Seconds without heartbeats after which a node may be marked down although it answers TCP probes (10 s after
 the last heartbeat, at one per second). On an overloaded host a daemon can take this long to start; its
 replicas then move, so containers are not checked.
 """
-EXCUSED = 30.0
+MAX_RESTART_DOWNTIME = 30.0
 """Seconds for which a daemon may be down after a graceful shutdown."""
 Containers = dict[str, dict[str, str]]
 """Start time and restart count, by node and container ID."""
 
 
-class Field:
+class Harness:
     """A lab cluster under external load."""
 
     def __init__(self, cluster: Cluster, recorder: Recorder, rng: random.Random) -> None:
@@ -65,7 +65,7 @@ class Field:
         self.cluster.create(
             PULSE, "--replicas", "0", "--stop-grace-period", "1s", image="registry:5000/sleeper:latest"
         )
-        wait_until(self.whole, LONGEST, "the services run")
+        wait_until(self.whole, WAIT_TIMEOUT, "the services run")
 
     def begin(self) -> None:
         """Reset the measurements for a new case."""
@@ -108,7 +108,7 @@ class Field:
         def begin(name: str) -> None:
             labs.start(self.lab, self.lab.node(name), what, wrapper=under)
             if joins:
-                wait_until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
+                wait_until(lambda: self.ready(name), WAIT_TIMEOUT, f"{name} is ready again")
             self.returns(name)
 
         self.repair()
@@ -123,8 +123,8 @@ class Field:
         nodes.signal_program(self.lab, node, "daemon", signal.SIGTERM)
         wait_until(lambda: nodes.find_program(self.lab, node, "daemon") is None, 20, f"{name}'s daemon ends")
         self.start([name], "daemon", under=under)
-        if time.monotonic() - started > EXCUSED:
-            self.away = EXCUSED
+        if time.monotonic() - started > MAX_RESTART_DOWNTIME:
+            self.away = MAX_RESTART_DOWNTIME
 
     def restart_daemon(self, name: str) -> None:
         """Kill and start a daemon as part of a case's setup."""
@@ -160,16 +160,16 @@ class Field:
         self.repair()
         labs.thaw(self.lab, self.lab.node(name), "daemon")
         if name in self._gone:
-            wait_until(lambda: self.ready(name), LONGEST, f"{name} is ready again")
+            wait_until(lambda: self.ready(name), WAIT_TIMEOUT, f"{name} is ready again")
         self.returns(name)
 
     def lead(self, name: str) -> None:
         """Make `name` the leader by killing other leaders until it is elected."""
         while (leader := self.leader()) != name:
             self.end(leader)
-            wait_until(lambda old=leader: self.leader() != old, LONGEST, "another manager leads")
+            wait_until(lambda old=leader: self.leader() != old, WAIT_TIMEOUT, "another manager leads")
             self.start([leader], "daemon")
-            wait_until(self.whole, LONGEST, "the cluster is whole")
+            wait_until(self.whole, WAIT_TIMEOUT, "the cluster is whole")
 
     def settle(self, name: str) -> None:
         """Ensure that a replica runs on the node. After a failure, replicas stay on the other nodes."""
@@ -177,7 +177,9 @@ class Field:
         while key not in {task["NodeID"] for task in self.running(STEADY)}:
             self.cluster.swarmpy("service", "update", "-d", "--force", STEADY, node=self.cluster.managers[0])
             wait_until(
-                lambda: len(self.running(STEADY)) == REPLICAS and self.whole(), LONGEST, "replicas are spread"
+                lambda: len(self.running(STEADY)) == REPLICAS and self.whole(),
+                WAIT_TIMEOUT,
+                "replicas are spread",
             )
 
     # -------------------------------------------------- waiting
@@ -192,7 +194,7 @@ class Field:
             self.felt_at if since is None else begin
         )  # a write acknowledged during the kill is not a recovery
         wait_until(
-            lambda: self.recorder.next_ack(begin, begun) is not None, LONGEST, "a write is acknowledged"
+            lambda: self.recorder.next_ack(begin, begun) is not None, WAIT_TIMEOUT, "a write is acknowledged"
         )
         took = self.recorder.next_ack(begin, begun)
         assert took is not None
@@ -203,10 +205,10 @@ class Field:
         """Wait until the cluster is healthy and the last faulted node runs tasks. Return seconds since the
         repair.
         """
-        wait_until(self.whole, LONGEST, f"the cluster is whole again ({self.missing()})")
+        wait_until(self.whole, WAIT_TIMEOUT, f"the cluster is whole again ({self.missing()})")
         for name in list(dict.fromkeys(self.struck))[-1:]:
             self.pulse(name)
-        wait_until(self.whole, LONGEST, "the cluster is whole again")
+        wait_until(self.whole, WAIT_TIMEOUT, "the cluster is whole again")
         return time.monotonic() - self.mended_at
 
     def pulse(self, name: str) -> None:
@@ -226,12 +228,12 @@ class Field:
                 == 200
             )
 
-        wait_until(told, LONGEST, "the pulse is ordered")
+        wait_until(told, WAIT_TIMEOUT, "the pulse is ordered")
 
         def beats() -> bool:
             return any(task["Spec"]["ContainerSpec"].get("Env") == words for task in self.running(PULSE))
 
-        wait_until(beats, LONGEST, f"{name} starts a container")
+        wait_until(beats, WAIT_TIMEOUT, f"{name} starts a container")
 
     # -------------------------------------------------- inspection
 
@@ -248,7 +250,7 @@ class Field:
                 answers.append(body)
             return status == 200
 
-        wait_until(asks, LONGEST, f"GET {path} is answered")
+        wait_until(asks, WAIT_TIMEOUT, f"GET {path} is answered")
         return answers[-1]
 
     def rows(self) -> dict[str, dict[str, Any]]:
@@ -267,7 +269,7 @@ class Field:
             found[:] = [n for n, one in self.rows().items() if one.get("ManagerStatus", {}).get("Leader")]
             return bool(found)
 
-        wait_until(leads, LONGEST, "a manager leads")
+        wait_until(leads, WAIT_TIMEOUT, "a manager leads")
         return found[0]
 
     def follower(self) -> str:
@@ -329,13 +331,13 @@ class Field:
             engine = nodes.engine_socket(self.lab, self.lab.node(name))
             try:
                 found[name] = {
-                    item: _life(engine, item) for service in WATCHED for item in _ids(engine, service)
+                    item: _run_marker(engine, item) for service in WATCHED for item in _ids(engine, service)
                 }
             except FAILURES:
                 found[name] = {}
         return found
 
-    def await_elsewhere(self, dead: str, seconds: float = LONGEST) -> float:
+    def await_elsewhere(self, dead: str, seconds: float = WAIT_TIMEOUT) -> float:
         """Wait until all replicas run on other nodes, and record the seconds since the fault."""
         key = self.rows()[dead]["ID"]
 
@@ -367,7 +369,7 @@ class Field:
 
 
 @contextmanager
-def undone(undo: Callable[[], object]) -> Iterator[None]:
+def with_undo(undo: Callable[[], object]) -> Iterator[None]:
     """Call `undo` after the block, even on error. On an interrupt it is skipped, as the lab is destroyed."""
     try:
         yield
@@ -385,7 +387,7 @@ def _ids(engine: Path, service: str) -> list[str]:
     return [load["Id"] for load in json.loads(body)]
 
 
-def _life(engine: Path, container: str) -> str:
+def _run_marker(engine: Path, container: str) -> str:
     status, body = engine_client.request(engine, "GET", f"/containers/{container}/json")
     if status != 200:
         return "gone"

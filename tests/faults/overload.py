@@ -27,21 +27,21 @@ from pathlib import Path
 
 from swarmpy.lab import cgroups, nodes
 from swarmpy.lab.processes import nsenter_command
-from tests.bench_lab import own_lab
+from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster, wait_until
-from tests.faults.campaign import keep_logs
+from tests.faults.campaign import save_logs
 from tests.faults.recorder import Recorder
 from tests.faults.report import percentile
-from tests.report import RELIABILITY, Report, flag
+from tests.report import RELIABILITY, Report, add_write_option
 
 ELECTED = ": leadership acquired: term="
 """The log line of a manager that becomes the leader."""
 TASKS = 5
-LONG = 300.0
+CHURN_TIMEOUT = 300.0
 """Timeout in seconds for five tasks to start or stop under any load."""
-LOOK = 10.0
+SAMPLE_INTERVAL = 10.0
 """Seconds between load average samples."""
-STRETCH = 5
+SEEDS_PER_PROCESS = 5
 """Seeds per process. Starting a process takes about half as long as one seed."""
 
 
@@ -60,7 +60,7 @@ class Hogs:
     broken: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._next, self._over = itertools.count(self.first, STRETCH), threading.Event()
+        self._next, self._over = itertools.count(self.first, SEEDS_PER_PROCESS), threading.Event()
         self._lock, self._running = threading.Lock(), set[subprocess.Popen[bytes]]()
         self._threads = [threading.Thread(target=self._lives) for _ in range(self.count)]
 
@@ -80,7 +80,7 @@ class Hogs:
 
     def _on_a_node(self, number: int, command: list[str]) -> list[str]:
         names, lab = self.cluster.managers + self.cluster.workers, self.cluster.lab
-        node = lab.node(names[number // STRETCH % len(names)])
+        node = lab.node(names[number // SEEDS_PER_PROCESS % len(names)])
         return nsenter_command(
             nodes.require_running(lab, node), command, cgroups.procs_files(f"{lab.cgroup}/{node.name}")
         )
@@ -91,7 +91,7 @@ class Hogs:
                 if self._over.is_set():
                     return
                 first = next(self._next)
-                seeds = f"{first}..{first + STRETCH - 1}"
+                seeds = f"{first}..{first + SEEDS_PER_PROCESS - 1}"
                 process = subprocess.Popen(
                     self._on_a_node(first, [sys.executable, "-m", "swarmpy", "sim", "--seeds", seeds]),
                     start_new_session=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
@@ -102,7 +102,7 @@ class Hogs:
                 self._running.discard(process)
                 if self._over.is_set():
                     return
-                self.played += STRETCH
+                self.played += SEEDS_PER_PROCESS
                 if status:
                     self.broken.append(seeds)
 
@@ -124,7 +124,7 @@ def watching_load(samples: list[float]) -> Iterator[None]:
     over = threading.Event()
 
     def looks() -> None:
-        while not over.wait(LOOK):
+        while not over.wait(SAMPLE_INTERVAL):
             samples.append(os.getloadavg()[0])
 
     thread = threading.Thread(target=looks)
@@ -143,15 +143,17 @@ def churn(cluster: Cluster, end: float, figures: list[tuple[float, float]]) -> N
             return
         name, started = f"churn-{number}", time.monotonic()
         cluster.swarmpy("service", "create", "-d", "--name", name, "--replicas", str(TASKS),
-                        "--stop-grace-period", "1s", "registry:5000/sleeper:latest", seconds=LONG)  # fmt: skip
-        cluster.wait_running(name, TASKS, seconds=LONG)
+                        "--stop-grace-period", "1s", "registry:5000/sleeper:latest", seconds=CHURN_TIMEOUT)  # fmt: skip
+        cluster.wait_running(name, TASKS, seconds=CHURN_TIMEOUT)
         ran = time.monotonic()
-        cluster.swarmpy("service", "rm", name, seconds=LONG)
-        wait_until(lambda: not left_of(cluster, name), LONG, f"the containers of {name} are gone")  # noqa: B023 - called immediately
+        cluster.swarmpy("service", "rm", name, seconds=CHURN_TIMEOUT)
+        wait_until(
+            lambda: not nodes_running(cluster, name), CHURN_TIMEOUT, f"the containers of {name} are gone"
+        )  # noqa: B023 - called immediately
         figures.append((ran - started, time.monotonic() - ran))
 
 
-def left_of(cluster: Cluster, service: str) -> list[str]:
+def nodes_running(cluster: Cluster, service: str) -> list[str]:
     """Return the nodes that run a container of the service."""
     return [name for name in cluster.managers + cluster.workers if cluster.container_ids(service, name)]
 
@@ -201,7 +203,7 @@ def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report)
     for line in new:
         print(line)
     if new or problems:
-        keep_logs(cluster.lab, Path(tempfile.mkdtemp(prefix="overload-")))
+        save_logs(cluster.lab, Path(tempfile.mkdtemp(prefix="overload-")))
     return not (new or problems or seeds.broken)
 
 
@@ -214,11 +216,11 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=30)
     parser.add_argument("--hogs", type=int, default=24)
     parser.add_argument("--seeds", type=int, default=1401, metavar="FIRST")
-    flag(parser)
+    add_write_option(parser)
     options = parser.parse_args()
     with (
         Report("tests.faults.overload", write=options.write, page=RELIABILITY) as report,
-        own_lab(f"hot-{os.getpid()}") as lab,
+        temporary_lab(f"hot-{os.getpid()}") as lab,
     ):
         well = run(Cluster(lab), options.minutes, options.hogs, options.seeds, report)
     return 0 if well else 1

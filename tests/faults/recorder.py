@@ -20,11 +20,11 @@ from urllib.parse import quote
 
 from swarmpy.lab import engine_client
 from swarmpy.lab.processes import timeout_scale
-from tests.faults.registers import Book, Register
+from tests.faults.registers import ObjectTracker, Register
 
 REGISTERS = 3
 READERS = 3
-KEPT = 10
+LIVE_OBJECTS = 10
 """Number of tracked services that exist at any time."""
 TIMEOUT = 3.0
 """Seconds after which a client abandons a request and tries another manager."""
@@ -36,7 +36,7 @@ NAMED = quote(json.dumps({"name": ["book-"]}))
 FAILURES = (OSError, http.client.HTTPException)
 
 
-class Unanswered(Exception):
+class NoResponseError(Exception):
     """No manager returned a definite result."""
 
 
@@ -49,7 +49,7 @@ class Recorder:
         self._stopped = threading.Event()
         self._lock = threading.Lock()
         self.registers = [Register(f"register-{number}") for number in range(REGISTERS)]
-        self.book = Book()
+        self.book = ObjectTracker()
         self.acks: list[tuple[float, float]] = []
         """(start time, acknowledgement time) of each write."""
         self.refused: list[str] = []
@@ -185,14 +185,14 @@ class Recorder:
                 if status in good or status not in (503, 502):
                     return status, said
             time.sleep(PAUSE)
-        raise Unanswered(f"{method} {path}: nobody answered for {seconds:g} s; at last: {said}")
+        raise NoResponseError(f"{method} {path}: nobody answered for {seconds:g} s; at last: {said}")
 
     # -------------------------------------------------- clients
 
     def _lives(self, work: Callable[..., None], *args: Any) -> None:
         try:
             work(*args)
-        except Unanswered as error:
+        except NoResponseError as error:
             if not self._stopped.is_set():
                 self.refused.append(str(error))
         except Exception as error:  # the only way to report it to the campaign
@@ -229,7 +229,7 @@ class Recorder:
             if (found := self._read(register, self.anyone(), "its writer")) is not None:
                 return found
             time.sleep(PAUSE)
-        raise Unanswered("the campaign is over")
+        raise NoResponseError("the campaign is over")
 
     def _read(self, register: Register, socket: Path, who: str) -> tuple[int, dict[str, Any], int] | None:
         floor = register.read_begins()
@@ -254,7 +254,7 @@ class Recorder:
         number = 0
         while not self._stopped.wait(10 * PAUSE):
             number += 1
-            name, old = f"book-{number}", f"book-{number - KEPT}"
+            name, old = f"book-{number}", f"book-{number - LIVE_OBJECTS}"
             started = time.monotonic()
             status, said = self.insist(
                 "POST", "/services/create", {"Name": name, **NO_TASKS}, name, good=(201,)
@@ -264,7 +264,7 @@ class Recorder:
                 continue
             self.book.create_acked(name)
             self._note(started)
-            if number <= KEPT:
+            if number <= LIVE_OBJECTS:
                 continue
             self.book.removal_begins(old)
             started = time.monotonic()

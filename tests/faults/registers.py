@@ -53,7 +53,7 @@ class Register:
 
 
 @dataclass(slots=True)
-class Book:
+class ObjectTracker:
     """Tracks which created and removed objects must or must not exist. Thread-safe."""
 
     made: set[str] = field(default_factory=set)

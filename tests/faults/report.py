@@ -15,9 +15,9 @@ from tests.faults.campaign import Outcome
 FAILOVER, ELSEWHERE, DAEMONS = "next write", "replicas elsewhere", "daemons killed"
 FAILOVERS = ("daemon-leader", "daemon-leader-and-workers", "node-leader")
 LOSSES = ("node-leader", "node-follower", "node-worker")
-STEPS = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, math.inf)
+HISTOGRAM_BUCKETS = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, math.inf)
 """Upper bounds of the failover histogram buckets, in seconds."""
-WIDEST = 40
+MAX_BAR_WIDTH = 40
 """Width of the longest bar, in characters."""
 CONTRADICTIONS = ("was acknowledged", "was read", "which nobody wrote", "and is not there", "and is there")
 """Matches the problems reported by the consistency checkers in registers.py."""
@@ -48,7 +48,7 @@ def load(path: Path) -> list[Outcome]:
         raise ValueError(f"{path} is of an earlier campaign ({error}): name a new file") from error
 
 
-def keep(path: Path, outcome: Outcome) -> None:
+def append(path: Path, outcome: Outcome) -> None:
     """Append an outcome to the results file."""
     with path.open("ab") as file:
         file.write(msgspec.json.encode(outcome) + b"\n")
@@ -85,9 +85,9 @@ def table(outcomes: Sequence[Outcome]) -> str:
             f"{sum(item.reads for item in all_of_it):,}",
             _figures(all_of_it, FAILOVER),
             _figures(all_of_it, "whole again"),
-            _judged(item.restarts for item in all_of_it) if keeps else "–",
+            _sum_known(item.restarts for item in all_of_it) if keeps else "–",
             f"{sum(item.requests or 0 for item in all_of_it):,}" if keeps else "–",
-            _judged(item.failed for item in all_of_it) if keeps else "–",
+            _sum_known(item.failed for item in all_of_it) if keeps else "–",
             f"{max(item.slowest for item in all_of_it):.2f}" if keeps else "–",
             f"{sum(bool(item.problems) for item in all_of_it)}",
         ]
@@ -110,7 +110,7 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
     )
 
 
-def _judged(values: Iterable[int | None]) -> str:
+def _sum_known(values: Iterable[int | None]) -> str:
     """Format the sum and the number of unknown values."""
     seen = list(values)
     known = [item for item in seen if item is not None]
@@ -164,13 +164,13 @@ def _histogram(outcomes: Sequence[Outcome]) -> list[str]:
     values = _values(outcomes, FAILOVER, FAILOVERS)
     if not values:
         return []
-    counts = dict.fromkeys(STEPS, 0)
+    counts = dict.fromkeys(HISTOGRAM_BUCKETS, 0)
     for value in values:
-        counts[next(step for step in STEPS if value <= step)] += 1
+        counts[next(step for step in HISTOGRAM_BUCKETS if value <= step)] += 1
     last = max(step for step, count in counts.items() if count)
     lines = ["| Failover time up to | Leader kills | |", "|---|---|---|"]
     for step, count in counts.items():
-        bar = "█" * math.ceil(WIDEST * count / max(counts.values()))
+        bar = "█" * math.ceil(MAX_BAR_WIDTH * count / max(counts.values()))
         if step <= last:
             lines.append(f"| {'no limit' if step == math.inf else f'{step:g} s'} | {count} | {bar} |")
     return [*lines, ""]

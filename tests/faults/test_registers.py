@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.sim.checkers.linearizability import Op, is_linearizable
-from tests.faults.registers import Book, Register
+from tests.faults.registers import ObjectTracker, Register
 
 
-def judged(ops: list[Op]) -> bool:
+def is_accepted(ops: list[Op]) -> bool:
     """Return whether the register accepts a history of one writer and several readers."""
     register = Register("x")
     events = sorted(
@@ -45,7 +45,7 @@ def histories(draw: st.DrawFn) -> list[Op]:
 
 @given(histories())
 def test_register_agrees_with_linearizability_search(ops: list[Op]) -> None:
-    assert judged(ops) == is_linearizable(ops, 0)
+    assert is_accepted(ops) == is_linearizable(ops, 0)
 
 
 def test_stale_read_is_reported() -> None:
@@ -70,7 +70,7 @@ def test_non_monotonic_and_future_reads_are_reported() -> None:
 
 
 def test_lost_and_resurrected_objects_are_reported() -> None:
-    book = Book()
+    book = ObjectTracker()
     for name in ("a", "b", "c"):
         book.create_acked(name)
     book.removal_begins("a")

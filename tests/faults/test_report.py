@@ -86,8 +86,8 @@ def test_lost_writes_are_counted() -> None:
 
 def test_outcomes_are_saved(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
-    report.keep(kept, outcome("engine", 1.0))
-    report.keep(kept, outcome("engine", 2.0))
+    report.append(kept, outcome("engine", 1.0))
+    report.append(kept, outcome("engine", 2.0))
     assert [item.figures["next write"] for item in report.load(kept)] == [1.0, 2.0]
     kept.write_text('{"case": "engine", "family": "f", "seconds": 1.0, "problems": []}\n')
     with pytest.raises(ValueError, match=r"is of an earlier campaign .*: name a new file"):

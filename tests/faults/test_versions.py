@@ -13,9 +13,9 @@ from swarmpy.manager.store import Store
 from swarmpy.model import codec
 from swarmpy.model.network_tables import Endpoint, NetworkTable, digest
 from swarmpy.ports import UnreadableEntryError
-from tests.faults.versions import MARK, make_next
+from tests.faults.versions import VERSION_PREFIX, make_next
 
-SAYS = """
+NEXT_VERSION_SCRIPT = """
 import json, sys
 from swarmpy import __version__
 from swarmpy.model.objects import Node, NodeDescription, Service
@@ -37,10 +37,10 @@ def test_only_entries_using_new_features_are_unreadable(tmp_path: Path) -> None:
     env = {"PYTHONPATH": str(make_next(tmp_path))}
     place = Endpoint(id="t", name="t", node_id="n", vtep="", mac="", addresses=())
     table = NetworkTable(id="n", name="n", vni=1, mtu=1450, subnets=(), gateways=(), endpoints=(place,))
-    command = [sys.executable, "-c", SAYS, codec.encode(table).hex()]
+    command = [sys.executable, "-c", NEXT_VERSION_SCRIPT, codec.encode(table).hex()]
     said = subprocess.run(command, env=env, cwd="/", check=True, capture_output=True)
     version, node, plain, new, held = json.loads(said.stdout)
-    assert version.startswith(MARK)
+    assert version.startswith(VERSION_PREFIX)
     store = Store()
     assert Store().apply(1, bytes.fromhex(node))
     assert store.apply(1, bytes.fromhex(plain))

@@ -7,23 +7,23 @@ from pathlib import Path
 
 import swarmpy
 
-HERE = Path(swarmpy.__file__).parent
-MARK = "next-"
+PACKAGE_DIR = Path(swarmpy.__file__).parent
+VERSION_PREFIX = "next-"
 """Prefix of its version string."""
-NEWS = "motto"
+NEW_FEATURE = "motto"
 """The service label that enables a feature that only the next version has."""
 
 _VIPS = "    vips: tuple[Vip, ...] = ()\n"
 _PORTS = "        ports=ports.resolve(state, command.id, spec.ports, ()),\n"
 _HEARTBEAT = "                await channel.send(\n                    m.to_body(\n                        m.Heartbeat("
 _ON_HEARTBEAT = "                self._log_unreachable_peers(session, message.unreachable)\n"
-_UP, _DOWN = "AgentMessage = Heartbeat |", "LeaderMessage = (\n"
+_AGENT_MESSAGE, _LEADER_MESSAGE = "AgentMessage = Heartbeat |", "LeaderMessage = (\n"
 _MESSAGE = 'class {0}(msgspec.Struct, frozen=True, tag="{0}"):\n    mood: str = "fine"\n\n\n'
 _REMOVED, _INDEX = '    "removed": {"term": _is_uint},\n', '    "index": Core.on_index,\n'
 _CONNECTED = "        self._SyncObj__onNodeConnected(node)\n"
 
 EDITS = (
-    ("__init__.py", '__version__ = "', f'__version__ = "{MARK}'),
+    ("__init__.py", '__version__ = "', f'__version__ = "{VERSION_PREFIX}'),
     # A new node description field, which every leader commits.
     (
         "model/objects.py",
@@ -32,8 +32,12 @@ EDITS = (
     ),
     ("agent/description.py", "swarmpy_version=__version__,", 'swarmpy_version=__version__, mood="fine",'),
     # A new opt-in service field. Older versions cannot read services that use it.
-    ("model/objects.py", _VIPS, f'{_VIPS}    {NEWS}: str = ""\n'),
-    ("plan/admission/service.py", _PORTS, f'{_PORTS}        {NEWS}=spec.labels.get("{NEWS}", ""),\n'),
+    ("model/objects.py", _VIPS, f'{_VIPS}    {NEW_FEATURE}: str = ""\n'),
+    (
+        "plan/admission/service.py",
+        _PORTS,
+        f'{_PORTS}        {NEW_FEATURE}=spec.labels.get("{NEW_FEATURE}", ""),\n',
+    ),
     # New network table fields, which are never set.
     (
         "model/network_tables.py",
@@ -42,8 +46,8 @@ EDITS = (
     ),
     ("model/network_tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
     # New agent, leader and Raft messages, sent with every heartbeat and connection.
-    ("model/messages.py", _UP, f"{_MESSAGE.format('Yawn')}AgentMessage = Yawn | Heartbeat |"),
-    ("model/messages.py", _DOWN, f"{_MESSAGE.format('Wink')}{_DOWN}    Wink |\n"),
+    ("model/messages.py", _AGENT_MESSAGE, f"{_MESSAGE.format('Yawn')}AgentMessage = Yawn | Heartbeat |"),
+    ("model/messages.py", _LEADER_MESSAGE, f"{_MESSAGE.format('Wink')}{_LEADER_MESSAGE}    Wink |\n"),
     (
         "agent/session.py",
         _HEARTBEAT,
@@ -72,7 +76,7 @@ def make_next(directory: Path) -> Path:
 
     Raises ValueError if an edit no longer matches the source.
     """
-    shutil.copytree(HERE, directory / "swarmpy", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(PACKAGE_DIR, directory / "swarmpy", ignore=shutil.ignore_patterns("__pycache__"))
     for name, old, new in EDITS:
         path = directory / "swarmpy" / name
         text = path.read_text()

@@ -14,7 +14,7 @@ import sys
 import time
 import traceback
 
-from tests.fuzz.run import play
+from tests.fuzz.run import run_target
 from tests.fuzz.targets import TARGETS
 
 
@@ -37,7 +37,7 @@ def main() -> int:
     while True:
         for target in chosen:
             try:
-                play(target, asked.examples, number)
+                run_target(target, asked.examples, number)
             except BaseException as error:
                 traceback.print_exc()
                 if isinstance(error, KeyboardInterrupt):

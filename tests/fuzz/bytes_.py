@@ -39,25 +39,25 @@ _SCALARS_OF = {
 }
 
 
-def of(kind: Any) -> st.SearchStrategy[Any]:
+def values_of(kind: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for a model type, drawing every field of each struct recursively."""
     if kind in _SCALARS_OF:
         return _SCALARS_OF[kind]
     origin, parts = get_origin(kind), get_args(kind)
     if origin is Annotated:  # also draw values outside the constraints
-        return of(parts[0])
+        return values_of(parts[0])
     if origin in (Union, types.UnionType):
-        return st.one_of(*map(of, parts))
+        return st.one_of(*map(values_of, parts))
     if origin is tuple and parts[-1:] == (...,):
-        return st.lists(of(parts[0]), max_size=3).map(tuple)
+        return st.lists(values_of(parts[0]), max_size=3).map(tuple)
     if origin is tuple:
-        return st.tuples(*map(of, parts))
+        return st.tuples(*map(values_of, parts))
     if origin is dict:
-        return st.dictionaries(of(parts[0]), of(parts[1]), max_size=3)
+        return st.dictionaries(values_of(parts[0]), values_of(parts[1]), max_size=3)
     if origin is Literal:
         return st.sampled_from(parts)
     if issubclass(kind, msgspec.Struct):
-        fields = {field.name: of(field.type) for field in msgspec.structs.fields(kind)}
+        fields = {field.name: values_of(field.type) for field in msgspec.structs.fields(kind)}
         return st.builds(kind, **fields)
     assert issubclass(kind, Enum), kind
     return st.sampled_from(list(kind))
@@ -102,7 +102,7 @@ MSGPACK_LIKE = st.one_of(
 
 
 @st.composite
-def damaged(draw: st.DrawFn, good: bytes) -> bytes:
+def corrupted(draw: st.DrawFn, good: bytes) -> bytes:
     """Apply a few mutations to `good`: flip, delete, duplicate, insert or truncate."""
     data = bytearray(good)
     for _ in range(draw(st.integers(0, 4))):
@@ -126,7 +126,7 @@ def damaged(draw: st.DrawFn, good: bytes) -> bytes:
 def packed(values: st.SearchStrategy[Any]) -> st.SearchStrategy[bytes]:
     """Return a strategy for intact and corrupted msgpack of `values`, and for msgpack-like bytes."""
     good = values.map(lambda value: bytes(msgpack.packb(value)))
-    return st.one_of(good, good.flatmap(damaged), MSGPACK_LIKE, st.binary(max_size=200))
+    return st.one_of(good, good.flatmap(corrupted), MSGPACK_LIKE, st.binary(max_size=200))
 
 
 _ODD_JSON = st.sampled_from(
@@ -169,6 +169,6 @@ JSON_TEXTS = st.recursive(
 
 JSON_BYTES = st.one_of(
     JSON_TEXTS.map(lambda text: text.encode("utf-8", "surrogatepass")),
-    JSON_TEXTS.map(lambda text: text.encode("utf-8", "surrogatepass")).flatmap(damaged),
+    JSON_TEXTS.map(lambda text: text.encode("utf-8", "surrogatepass")).flatmap(corrupted),
     st.binary(max_size=50),
 )

@@ -10,15 +10,15 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from tests.fuzz.targets import Target
 
-SLOWEST = 2.0
+MAX_CPU_SECONDS = 2.0
 """CPU seconds allowed per input. Normal inputs take milliseconds."""
-MOST = 32 * 1024 * 1024
+MAX_MEMORY_BYTES = 32 * 1024 * 1024
 """Bytes of memory allowed per input. Inputs are a few kilobytes at most and must not expand into large
 objects.
 """
 
 
-def play(target: Target, examples: int, number: int | None = None) -> None:
+def run_target(target: Target, examples: int, number: int | None = None) -> None:
     """Run a target, with fixed examples unless the seed `number` is given. Raises whatever the check
     raises.
     """
@@ -28,9 +28,9 @@ def play(target: Target, examples: int, number: int | None = None) -> None:
         held, started = tracemalloc.get_traced_memory()[0], time.thread_time()
         target.check(value)
         took = time.thread_time() - started
-        assert took < SLOWEST, f"one input took {took:.1f} s of CPU time"
+        assert took < MAX_CPU_SECONDS, f"one input took {took:.1f} s of CPU time"
         used = tracemalloc.get_traced_memory()[1] - held
-        assert used < MOST, f"one input took {used / 2**20:.0f} MiB"
+        assert used < MAX_MEMORY_BYTES, f"one input took {used / 2**20:.0f} MiB"
 
     run = settings(
         max_examples=examples,

@@ -54,7 +54,16 @@ from swarmpy.plan import template
 from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
-from tests.fuzz.bytes_ import BODIES, JSON_BYTES, JSON_TEXTS, MSGPACK_LIKE, PLAIN, damaged, of, packed
+from tests.fuzz.bytes_ import (
+    BODIES,
+    JSON_BYTES,
+    JSON_TEXTS,
+    MSGPACK_LIKE,
+    PLAIN,
+    corrupted,
+    packed,
+    values_of,
+)
 
 PLAIN_TYPES = (type(None), bool, int, float, str, bytes)
 
@@ -170,7 +179,7 @@ def _file() -> bytes:
     return b"".join(map(writer.frame, _PAYLOADS))
 
 
-@target(damaged(_file()) | st.binary(max_size=600))
+@target(corrupted(_file()) | st.binary(max_size=600))
 def raft_frames(data: bytes) -> None:
     """A corrupt file is either rejected or yields a prefix of what was written."""
     try:
@@ -245,9 +254,9 @@ def raft_memberships(entry: bytes) -> None:
 
 # ---- model
 
-_COMMANDS = of(AnyCommand)
-_UP = of(messages.AgentMessage)
-_DOWN = of(messages.LeaderMessage)
+_COMMANDS = values_of(AnyCommand)
+_AGENT_MESSAGES = values_of(messages.AgentMessage)
+_LEADER_MESSAGES = values_of(messages.LeaderMessage)
 
 
 @target(_COMMANDS)
@@ -255,7 +264,7 @@ def commands_round_trip(command: Any) -> None:
     assert decode_command(codec.encode(command)) == command
 
 
-@target(_COMMANDS.map(codec.encode).flatmap(damaged) | packed(BODIES))
+@target(_COMMANDS.map(codec.encode).flatmap(corrupted) | packed(BODIES))
 def commands(data: bytes) -> None:
     try:
         found = decode_command(data)
@@ -264,7 +273,7 @@ def commands(data: bytes) -> None:
     assert decode_command(codec.encode(found)) == found
 
 
-@target(of(Batch).map(codec.encode).flatmap(damaged) | packed(BODIES))
+@target(values_of(Batch).map(codec.encode).flatmap(corrupted) | packed(BODIES))
 def batches(data: bytes) -> None:
     try:
         found = codec.decode(Batch, data)
@@ -278,7 +287,9 @@ def _state(parts: list[serialization.SnapshotChunk]) -> bytes:
     return serialization.MAGIC + b"".join(len(item).to_bytes(4, "big") + item for item in encoded)
 
 
-@target(st.lists(of(serialization.SnapshotChunk), max_size=3).map(_state).flatmap(damaged) | MSGPACK_LIKE)
+@target(
+    st.lists(values_of(serialization.SnapshotChunk), max_size=3).map(_state).flatmap(corrupted) | MSGPACK_LIKE
+)
 def states(data: bytes) -> None:
     """Any state that loads survives a round trip."""
     try:
@@ -288,22 +299,24 @@ def states(data: bytes) -> None:
     assert serialization.save(serialization.load(found)) == found
 
 
-@target(_UP)
+@target(_AGENT_MESSAGES)
 def messages_up_round_trip(message: Any) -> None:
     body = wire_codec.unpack_body(wire_codec.pack(messages.to_body(message)))
     assert messages.decode_agent_message(body) == message
 
 
-@target(_DOWN)
+@target(_LEADER_MESSAGES)
 def messages_down_round_trip(message: Any) -> None:
     body = wire_codec.unpack_body(wire_codec.pack(messages.to_body(message)))
     assert messages.decode_leader_message(body) == message
 
 
 @st.composite
-def _bent(draw: st.DrawFn) -> dict[str, Any]:
+def _mutated_body(draw: st.DrawFn) -> dict[str, Any]:
     """Draw a message body with one field, possibly nested, replaced by an arbitrary value."""
-    body: dict[str, Any] = messages.to_body(draw(_UP | _DOWN | of(messages.Hello)))
+    body: dict[str, Any] = messages.to_body(
+        draw(_AGENT_MESSAGES | _LEADER_MESSAGES | values_of(messages.Hello))
+    )
     inner: Any = body
     for _ in range(draw(st.integers(0, 2))):
         below = [
@@ -320,7 +333,7 @@ def _bent(draw: st.DrawFn) -> dict[str, Any]:
     return body
 
 
-@target(_bent() | BODIES)
+@target(_mutated_body() | BODIES)
 def agents_messages(body: dict[str, Any]) -> None:
     for read in (messages.decode_hello, messages.decode_agent_message, messages.decode_leader_message):
         try:
@@ -362,8 +375,8 @@ def _der(pem: bytes) -> bytes:
 
 
 @target(
-    damaged(_CSR)
-    | damaged(_der(_CSR)).map(lambda der: _pem("CERTIFICATE REQUEST", der))
+    corrupted(_CSR)
+    | corrupted(_der(_CSR)).map(lambda der: _pem("CERTIFICATE REQUEST", der))
     | st.binary(max_size=99)
 )
 def certificate_requests(pem: bytes) -> None:
@@ -377,7 +390,9 @@ def certificate_requests(pem: bytes) -> None:
 
 
 @target(
-    damaged(_CERT) | damaged(_der(_CERT)).map(lambda der: _pem("CERTIFICATE", der)) | st.binary(max_size=99)
+    corrupted(_CERT)
+    | corrupted(_der(_CERT)).map(lambda der: _pem("CERTIFICATE", der))
+    | st.binary(max_size=99)
 )
 def certificates(pem: bytes) -> None:
     for read in (certs.load_pem, certs.load_der, lambda pem: certs.load_der(_der_or(pem))):
@@ -395,7 +410,7 @@ def _der_or(pem: bytes) -> bytes:
         return pem
 
 
-@target(damaged(_AUTHORITY.cert_pem + _KEY))
+@target(corrupted(_AUTHORITY.cert_pem + _KEY))
 def identities(pem: bytes) -> None:
     for parts in ((pem, _KEY, _AUTHORITY.cert_pem), (_CERT, pem, _AUTHORITY.cert_pem), (_CERT, _KEY, pem)):
         try:
@@ -407,7 +422,7 @@ def identities(pem: bytes) -> None:
 @target(
     st.sampled_from(sorted(_TOKENS.values()))
     .map(str.encode)
-    .flatmap(damaged)
+    .flatmap(corrupted)
     .map(lambda data: data.decode("latin-1"))
     | st.from_regex(r"\ASWMTKN-1-[0-9a-z]{50}-[0-9a-z]{25}\Z")
     | st.text(max_size=90)
@@ -462,7 +477,7 @@ def api_filter_texts(text: str) -> None:
 
 
 @target(st.text(max_size=40) | st.from_regex(r"\A-?[0-9٣]{0,25}(\.[0-9²]{0,25})?\Z"))
-def api_moments(text: str) -> None:
+def api_timestamps(text: str) -> None:
     try:
         found = parse_time_filter(text, "since")
     except HttpError as error:

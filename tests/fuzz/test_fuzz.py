@@ -12,7 +12,7 @@ from swarmpy.api import request as api_body
 from swarmpy.api.errors import HttpError
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.specs import service_view
-from tests.fuzz.run import play
+from tests.fuzz.run import run_target
 from tests.fuzz.targets import TARGETS, Target
 
 EXAMPLES = 100
@@ -22,7 +22,7 @@ MIB = 1024 * 1024
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
 @pytest.mark.slow
 def test_target_meets_contract(target: Target) -> None:
-    play(target, EXAMPLES)
+    run_target(target, EXAMPLES)
 
 
 BOMBS = {

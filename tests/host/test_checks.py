@@ -17,7 +17,7 @@ ENGINE = {
     "Swarm": {"LocalNodeState": "inactive"},
 }
 CERTIFICATE = {"not_before": "2030-01-01T00:00:00Z", "not_after": "2030-04-01T00:00:00.123456789Z"}
-OUTSIDE = Observed(
+NOT_IN_CLUSTER = Observed(
     now=datetime(2030, 2, 1, tzinfo=UTC), kernel="5.10.0-32-amd64", engine=ENGINE, free_bytes={"/var": 9000 * MIB},
     status={"version": "1", "node": {"state": "inactive", "manager": False, "error": "", "managers": []}},
 )  # fmt: skip
@@ -33,14 +33,14 @@ def manager(total: int = 3, reachable: int = 3, error: str = "") -> Observed:
     }
     cluster = {"available": not error, "error": error, "reachable": ["id"] * reachable}
     return replace(
-        OUTSIDE, status={"version": "1", "node": node, "cluster": cluster},
+        NOT_IN_CLUSTER, status={"version": "1", "node": node, "cluster": cluster},
         bound_ports=frozenset({(2377, "tcp")}), managers={"a:2377": ""},
     )  # fmt: skip
 
 
 def test_healthy_host_passes_before_and_after_joining() -> None:
     before = ["daemon", "engine", "docker swarm", "kernel", "ports", "disk", "clock"]
-    assert [(finding.check, finding.status) for finding in findings(OUTSIDE)] == [
+    assert [(finding.check, finding.status) for finding in findings(NOT_IN_CLUSTER)] == [
         (check, "ok") for check in before
     ]
     assert [finding.check for finding in findings(manager()) if finding.status == "ok"] == [
@@ -53,45 +53,65 @@ def test_healthy_host_passes_before_and_after_joining() -> None:
 @pytest.mark.parametrize(
     ("seen", "check", "status", "words"),
     [
-        (replace(OUTSIDE, status=None, daemon_error="does not answer"), "daemon", "error", "swarmpy install"),
-        (replace(OUTSIDE, engine=None, engine_error="does not answer"), "engine", "error", "systemctl start"),
-        (replace(OUTSIDE, engine=ENGINE | {"ServerVersion": "19.03.1"}), "engine", "error", "20.10"),
-        (replace(OUTSIDE, engine=ENGINE | {"ServerVersion": "29.0.4"}), "engine", "warning", "::ffff:"),
         (
-            replace(OUTSIDE, engine=ENGINE | {"LiveRestoreEnabled": False}),
+            replace(NOT_IN_CLUSTER, status=None, daemon_error="does not answer"),
+            "daemon",
+            "error",
+            "swarmpy install",
+        ),
+        (
+            replace(NOT_IN_CLUSTER, engine=None, engine_error="does not answer"),
+            "engine",
+            "error",
+            "systemctl start",
+        ),
+        (replace(NOT_IN_CLUSTER, engine=ENGINE | {"ServerVersion": "19.03.1"}), "engine", "error", "20.10"),
+        (
+            replace(NOT_IN_CLUSTER, engine=ENGINE | {"ServerVersion": "29.0.4"}),
+            "engine",
+            "warning",
+            "::ffff:",
+        ),
+        (
+            replace(NOT_IN_CLUSTER, engine=ENGINE | {"LiveRestoreEnabled": False}),
             "engine",
             "warning",
             "live-restore",
         ),
         (
-            replace(OUTSIDE, engine=ENGINE | {"Swarm": {"LocalNodeState": "active"}}),
+            replace(NOT_IN_CLUSTER, engine=ENGINE | {"Swarm": {"LocalNodeState": "active"}}),
             "docker swarm",
             "error",
             "leave",
         ),
-        (replace(OUTSIDE, engine=None, engine_error=DENIED), "engine", "error", "join the group docker"),
         (
-            replace(OUTSIDE, engine_config_error="not valid JSON"),
+            replace(NOT_IN_CLUSTER, engine=None, engine_error=DENIED),
+            "engine",
+            "error",
+            "join the group docker",
+        ),
+        (
+            replace(NOT_IN_CLUSTER, engine_config_error="not valid JSON"),
             "engine",
             "error",
             "before the Engine restarts",
         ),
-        (replace(OUTSIDE, kernel="4.19.0"), "kernel", "error", "5.10"),
-        (replace(OUTSIDE, libnftables=False), "kernel", "error", "libnftables1"),
-        (replace(OUTSIDE, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),
-        (replace(OUTSIDE, missing_modules=frozenset({"esp4"})), "kernel", "warning", "encrypted"),
-        (replace(OUTSIDE, missing_modules=None), "kernel", "warning", "Reboot"),
+        (replace(NOT_IN_CLUSTER, kernel="4.19.0"), "kernel", "error", "5.10"),
+        (replace(NOT_IN_CLUSTER, libnftables=False), "kernel", "error", "libnftables1"),
+        (replace(NOT_IN_CLUSTER, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),
+        (replace(NOT_IN_CLUSTER, missing_modules=frozenset({"esp4"})), "kernel", "warning", "encrypted"),
+        (replace(NOT_IN_CLUSTER, missing_modules=None), "kernel", "warning", "Reboot"),
         (
-            replace(OUTSIDE, bound_ports=frozenset({(4789, "udp"), (4789, "tcp")})),
+            replace(NOT_IN_CLUSTER, bound_ports=frozenset({(4789, "udp"), (4789, "tcp")})),
             "ports",
             "error",
             "use: 4789/udp ",
         ),
         (replace(manager(), managers={"a:1": "refused", "b:1": ""}), "ports", "warning", "a:1: refused"),
         (replace(manager(), managers={"a:1": "timed out"}), "ports", "error", "allow TCP"),
-        (replace(OUTSIDE, free_bytes={"/var": 500 * MIB}), "disk", "warning", "500 MiB"),
-        (replace(OUTSIDE, free_bytes={"/var": 10 * MIB}), "disk", "error", "prune"),
-        (replace(OUTSIDE, clock_synchronized=False), "clock", "warning", "chrony"),
+        (replace(NOT_IN_CLUSTER, free_bytes={"/var": 500 * MIB}), "disk", "warning", "500 MiB"),
+        (replace(NOT_IN_CLUSTER, free_bytes={"/var": 10 * MIB}), "disk", "error", "prune"),
+        (replace(NOT_IN_CLUSTER, clock_synchronized=False), "clock", "warning", "chrony"),
         (manager(3, 2), "quorum", "warning", "2 of 3 managers are reachable, and 0 more"),
         (manager(2, 2), "quorum", "warning", "third manager"),
         (manager(error="no leader"), "quorum", "error", "--force-new-cluster"),

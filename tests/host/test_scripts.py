@@ -128,13 +128,13 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
     run(*pip, "install", "--use-pep517", wheel, *lower_bounds(), *pins)
     shutil.rmtree(source / "swarmpy")
     folders = [
-        "wire",
+        "adapters/wire",
         "pki",
         "model",
         "api",
-        "dns",
+        "adapters/dns",
         "cli/test_credentials.py",
-        "contracts/test_interfaces.py",
+        "adapters/linux/test_interfaces.py",
         "contracts/test_docker.py",
     ]
     run(

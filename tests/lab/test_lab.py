@@ -26,7 +26,7 @@ def lab_command(*words: str) -> list[str]:
     return [sys.executable, "-m", "swarmpy", "lab", *words]
 
 
-def remains(name: str) -> list[str]:
+def leftovers(name: str) -> list[str]:
     """Return the lab's leftover processes, cgroups, mounts and files."""
     found = []
     home = str(layout.root_dir() / name)
@@ -64,7 +64,7 @@ def lab() -> Iterator[Lab]:
         yield made
     finally:
         labs.down(name, print)
-    assert remains(name) == []
+    assert leftovers(name) == []
     assert (links(), named_namespaces()) == before
 
 
@@ -82,13 +82,13 @@ def whole(lab: Lab) -> Iterator[None]:
             engine(lab, node.name, "rm", "-f", container)
 
 
-def said(lab: Lab, node: str, *words: str) -> str:
+def output_of(lab: Lab, node: str, *words: str) -> str:
     done = labs.run_on_node(lab, node, words)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
 
 
-def reaches(lab: Lab, near: str, far: str) -> bool:
+def can_ping(lab: Lab, near: str, far: str) -> bool:
     words = ["busybox", "ping", "-c1", "-W1", lab.node(far).address]
     return labs.run_on_node(lab, near, words).returncode == 0
 
@@ -103,7 +103,7 @@ s.recv(9)
 """
 
 
-def hears(lab: Lab, near: str, far: str) -> bool:
+def delivers(lab: Lab, near: str, far: str) -> bool:
     """Return whether a datagram from `near` reaches `far`, regardless of the return path."""
     listener = subprocess.Popen(
         labs.node_command(lab, lab.node(far), [sys.executable, "-c", LISTEN]),
@@ -115,13 +115,13 @@ def hears(lab: Lab, near: str, far: str) -> bool:
     assert listener.stdout.readline() == b"listening\n"
     address = (lab.node(far).address, 9999)
     send = f"import socket; socket.socket(2, 2).sendto(b'x', {address})"
-    said(lab, near, sys.executable, "-c", send)
+    output_of(lab, near, sys.executable, "-c", send)
     listener.communicate(timeout=10)
     return listener.returncode == 0
 
 
 def engine(lab: Lab, node: str, *words: str) -> str:
-    return said(lab, node, "docker", *words)
+    return output_of(lab, node, "docker", *words)
 
 
 def run_container(lab: Lab, node: str, name: str, image: str = "sleeper") -> str:
@@ -137,7 +137,7 @@ def test_each_node_has_its_own_engine_and_the_same_images(lab: Lab) -> None:
         seen.append(sorted(row for row in rows.splitlines() if not row.startswith("registry:5001")))
         run_container(lab, node.name, f"only-on-{node.name}")
         assert engine(lab, node.name, "ps", "--format", "{{.Names}}") == f"only-on-{node.name}"
-        assert said(lab, node.name, "hostname") == node.name
+        assert output_of(lab, node.name, "hostname") == node.name
     assert len(seen[0]) == 4
     assert seen[0] == seen[1]
 
@@ -146,7 +146,7 @@ def test_web_container_serves_its_version_to_external_client(lab: Lab) -> None:
     run_container(lab, "w1", "web", "web:2")
     fetch = ["busybox", "wget", "-qO-", f"http://{lab.node('w1').address}:8080/"]
     wait_until(lambda: labs.run_on_node(lab, "c1", fetch).returncode == 0, 15, "web listens")
-    page = said(lab, "c1", *fetch)
+    page = output_of(lab, "c1", *fetch)
     assert page.startswith("version=2 host=")
     assert f"client={lab.node('c1').address}" in page
     engine(lab, "w1", "stop", "web")
@@ -159,8 +159,8 @@ def test_registries_serve_plain_names_and_enforce_auth(lab: Lab) -> None:
     assert labs.run_on_node(lab, "m1", ["docker", "pull", "registry:5001/web:1"]).returncode != 0
     user, word = layout.AUTH_REGISTRY_USER, layout.AUTH_REGISTRY_PASSWORD
     config = ["docker", "--config", "/run/docker-test"]
-    said(lab, "m1", *config, "login", "-u", user, "-p", word, "registry:5001")
-    said(lab, "m1", *config, "pull", "registry:5001/web:1")
+    output_of(lab, "m1", *config, "login", "-u", user, "-p", word, "registry:5001")
+    output_of(lab, "m1", *config, "pull", "registry:5001/web:1")
 
 
 def test_unknown_address_is_rejected_immediately(lab: Lab) -> None:
@@ -170,20 +170,20 @@ def test_unknown_address_is_rejected_immediately(lab: Lab) -> None:
 
 
 def test_partition_blocks_both_directions_and_heals(lab: Lab) -> None:
-    assert reaches(lab, "m1", "w1")
+    assert can_ping(lab, "m1", "w1")
     labs.partition(lab, ["w1"], [], one_way=False)
-    assert not reaches(lab, "m1", "w1")
-    assert not reaches(lab, "w1", "m1")
-    assert reaches(lab, "c1", "w1"), "only the named nodes are cut off"
+    assert not can_ping(lab, "m1", "w1")
+    assert not can_ping(lab, "w1", "m1")
+    assert can_ping(lab, "c1", "w1"), "only the named nodes are cut off"
     labs.heal(lab)
-    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
+    wait_until(lambda: can_ping(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
 def test_one_way_partition_drops_only_outbound_traffic(lab: Lab) -> None:
-    assert reaches(lab, "m1", "w1")  # fills both ARP caches
+    assert can_ping(lab, "m1", "w1")  # fills both ARP caches
     labs.partition(lab, ["w1"], ["m1"], one_way=True)
-    assert hears(lab, "m1", "w1")
-    assert not hears(lab, "w1", "m1")
+    assert delivers(lab, "m1", "w1")
+    assert not delivers(lab, "w1", "m1")
 
 
 @pytest.mark.full
@@ -191,9 +191,9 @@ def test_partition_survives_node_restart(lab: Lab) -> None:
     labs.partition(lab, ["w1"], ["m1"], one_way=False)
     labs.kill(lab, lab.node("w1"), "node")
     labs.start(lab, lab.node("w1"), "node")
-    assert not reaches(lab, "m1", "w1")
+    assert not can_ping(lab, "m1", "w1")
     labs.heal(lab)
-    wait_until(lambda: reaches(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
+    wait_until(lambda: can_ping(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
 def test_container_survives_engine_kill(lab: Lab) -> None:
@@ -210,11 +210,11 @@ def test_killed_node_restarts_with_its_data(lab: Lab) -> None:
     run_container(lab, "m1", "memory")
     before = engine(lab, "m1", "info", "-f", "{{.ID}}")
     labs.kill(lab, lab.node("m1"), "node")
-    assert not reaches(lab, "w1", "m1")
+    assert not can_ping(lab, "w1", "m1")
     with pytest.raises(LabError, match=r"node m1 .* is down; .*lab start m1"):
         labs.run_on_node(lab, "m1", ["true"])
     labs.start(lab, lab.node("m1"), "node")
-    assert reaches(lab, "w1", "m1")
+    assert can_ping(lab, "w1", "m1")
     assert engine(lab, "m1", "info", "-f", "{{.ID}}") == before
     assert engine(lab, "m1", "inspect", "-f", "{{.State.Running}}", "memory") == "false"
 
@@ -254,7 +254,7 @@ def test_interrupted_up_leaves_nothing() -> None:
             break
     rest = process.communicate(timeout=60)[1]
     assert process.returncode == 130, rest
-    assert remains(name) == []
+    assert leftovers(name) == []
 
 
 @pytest.mark.full
@@ -270,7 +270,7 @@ def test_down_cleans_up_after_killed_up() -> None:
     process.communicate(timeout=60)
     done = subprocess.run(lab_command("down", "--name", name), check=False, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert remains(name) == []
+    assert leftovers(name) == []
     again = subprocess.run(lab_command("down", "--name", name), check=False, capture_output=True, text=True)
     assert again.returncode == 1
     assert f"lab {name} not found" in again.stderr
@@ -287,5 +287,5 @@ def test_two_labs_coexist(lab: Lab) -> None:
         assert json.loads(engine(other, "m1", "info", "-f", "{{json .Name}}")) == "m1"
     finally:
         labs.down(other.name, print)
-    assert reaches(lab, "m1", "w1")
+    assert can_ping(lab, "m1", "w1")
     assert engine(lab, "m1", "info", "-f", "{{.Name}}") == "m1"

@@ -34,11 +34,11 @@ def engine(lab: Lab, node: str, *words: str) -> str:
     return done.stdout
 
 
-def reaches(lab: Lab, source: str, target: str) -> bool:
+def can_ping(lab: Lab, source: str, target: str) -> bool:
     return labs.run_on_node(lab, source, ["busybox", "ping", "-c1", "-W1", target]).returncode == 0
 
 
-def hears(lab: Lab, source: str, target: str) -> bool:
+def delivers(lab: Lab, source: str, target: str) -> bool:
     """Return whether packets from `source` reach `target`, regardless of the return path."""
     counter = [
         "sh",
@@ -55,7 +55,7 @@ def hears(lab: Lab, source: str, target: str) -> bool:
         return int(values[names.index("InEchos")])
 
     before = echoes()
-    reaches(lab, source, target)
+    can_ping(lab, source, target)
     return echoes() > before
 
 
@@ -67,30 +67,30 @@ def test_containers_run_on_either_engine(two: Lab) -> None:
 
 
 def test_nodes_reach_each_other_by_name(two: Lab) -> None:
-    assert reaches(two, "m1", "w1")
-    assert reaches(two, "w1", "m1")
-    assert reaches(two, "c1", "m1")
+    assert can_ping(two, "m1", "w1")
+    assert can_ping(two, "w1", "m1")
+    assert can_ping(two, "c1", "m1")
 
 
 def test_one_way_partition_blocks_one_direction_and_heals(two: Lab) -> None:
-    assert reaches(two, "m1", "w1")
+    assert can_ping(two, "m1", "w1")
     labs.partition(two, ["m1"], ["w1"], one_way=True)
-    assert not reaches(two, "m1", "w1")
-    assert not hears(two, "m1", "w1")
-    assert hears(two, "w1", "m1")
-    assert reaches(two, "w1", "r1")
+    assert not can_ping(two, "m1", "w1")
+    assert not delivers(two, "m1", "w1")
+    assert delivers(two, "w1", "m1")
+    assert can_ping(two, "w1", "r1")
     labs.heal(two)
-    assert reaches(two, "m1", "w1")
+    assert can_ping(two, "m1", "w1")
 
 
 def test_containers_restart_after_power_loss(two: Lab) -> None:
     words = ["--restart", "always", "--name", "keeper", "registry:5000/sleeper:latest"]
     engine(two, "w1", "run", "-d", *words)
     labs.kill(two, two.node("w1"), "node")
-    assert not reaches(two, "m1", "w1")
+    assert not can_ping(two, "m1", "w1")
     assert next(row for row in labs.status(two) if row["node"] == "w1")["state"] == "down"
     labs.start(two, two.node("w1"), "node")
-    assert reaches(two, "m1", "w1")
+    assert can_ping(two, "m1", "w1")
     running = ["ps", "--filter", "name=keeper", "--format", "{{.Names}}"]
     wait_until(lambda: engine(two, "w1", *running) == "keeper\n", 30, "the container runs again")
     engine(two, "w1", "rm", "-f", "keeper")
@@ -102,12 +102,12 @@ def test_down_leaves_nothing() -> None:
     lab = labs.up(name, print, managers=1, workers=0, with_cluster=False, owned=True)
     try:
         engine(lab, "m1", "run", "-d", "registry:5000/sleeper:latest")
-        assert of(lab.folder)
+        assert cmdlines_mentioning(lab.folder)
         held = namespaces_of(lab)
         assert held.isdisjoint(spaces)
     finally:
         labs.down(name, print)
-    wait_until(lambda: not of(lab.folder), 10, "no process of the lab is left")
+    wait_until(lambda: not cmdlines_mentioning(lab.folder), 10, "no process of the lab is left")
     wait_until(lambda: held.isdisjoint(namespaces()), 10, "no namespace of the lab is left")
     assert not lab.folder.exists()
     assert str(lab.folder) not in Path("/proc/self/mountinfo").read_text()
@@ -115,12 +115,12 @@ def test_down_leaves_nothing() -> None:
     assert not [tree for tree in cgroups.list_hierarchies() if tree.process_dir(lab.cgroup).exists()]
 
 
-def of(folder: Path) -> list[str]:
+def cmdlines_mentioning(folder: Path) -> list[str]:
     """Return the host command lines that mention `folder`."""
-    return [line for line in each("cmdline") if str(folder).encode() in line]
+    return [line for line in read_proc_files("cmdline") if str(folder).encode() in line]
 
 
-def each(part: str) -> list[bytes]:
+def read_proc_files(part: str) -> list[bytes]:
     lines = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

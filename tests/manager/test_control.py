@@ -49,7 +49,7 @@ class FollowerLog(LocalLog):
         assert index == 9
 
 
-class LeaderWire:
+class ScriptedTransport:
     """A transport that responds to each call with the next of `answers`."""
 
     def __init__(self, *answers: Body | Exception) -> None:
@@ -66,7 +66,7 @@ class LeaderWire:
         return answer
 
 
-class Dice:
+class CountingEntropy:
     """Deterministic entropy based on a counter."""
 
     def __init__(self) -> None:
@@ -83,12 +83,14 @@ class Dice:
 def control_over(log: LocalLog, store: Store, transport: object) -> ManagerControl:
     """Return the control plane of follower m1."""
     leader = LeaderClient("m1", lambda: "m1:2377", log, transport, {})  # type: ignore[arg-type]  # only calls are made
-    doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
-    broker = LogBroker(store, Dice(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
-    return ManagerControl(log, store, Writer(log, store, StepClock()), leader, Dice(), broker, doctor)
+    doctor = NetworkDiagnostics(CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
+    broker = LogBroker(store, CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
+    return ManagerControl(
+        log, store, Writer(log, store, StepClock()), leader, CountingEntropy(), broker, doctor
+    )
 
 
-def follower(transport: LeaderWire) -> ManagerControl:
+def follower(transport: ScriptedTransport) -> ManagerControl:
     store = Store()
     return control_over(FollowerLog(store), store, transport)
 
@@ -97,7 +99,7 @@ DONE = {"result": codec.encode(Result(id="s", index=9))}
 
 
 async def test_read_waits_for_read_index_and_returns_managers() -> None:
-    state, managers = await follower(LeaderWire({})).read_state_and_managers()
+    state, managers = await follower(ScriptedTransport({})).read_state_and_managers()
     assert state.version == 0
     assert managers == ManagersView("m2", frozenset({"m2", "m3"}))
 
@@ -112,14 +114,14 @@ async def test_read_waits_for_read_index_and_returns_managers() -> None:
     ],
 )
 async def test_write_is_retried_with_same_request_id(trouble: Exception) -> None:
-    transport = LeaderWire(trouble, DONE)
+    transport = ScriptedTransport(trouble, DONE)
     assert (await follower(transport).submit(COMMAND)).id == "s"
     assert len({command.request_id for command in transport.commands}) == 1
     assert len(transport.commands) == 2
 
 
 async def test_permanent_error_is_not_retried() -> None:
-    transport = LeaderWire(RemoteError("AlreadyExists", "name conflicts"), DONE)
+    transport = ScriptedTransport(RemoteError("AlreadyExists", "name conflicts"), DONE)
     with pytest.raises(AlreadyExists, match="name conflicts"):
         await follower(transport).submit(COMMAND)
     assert len(transport.commands) == 1
@@ -136,7 +138,7 @@ async def test_lost_response_is_reported_as_ambiguous(
     lost: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds even if the last attempt fails with NotLeader."""
-    control = follower(LeaderWire(lost, RemoteError("NotLeader", "this manager is not the leader")))
+    control = follower(ScriptedTransport(lost, RemoteError("NotLeader", "this manager is not the leader")))
     with pytest.raises(Ambiguous, match="outcome is unknown"):
         await quickly(monkeypatch, lambda: control.submit(COMMAND))
 
@@ -146,7 +148,7 @@ async def test_read_without_leader_fails(monkeypatch: pytest.MonkeyPatch) -> Non
         async def leader_read_index(self, *, timeout: float = 5.0) -> ReadIndex:
             raise NotLeaderError(None)
 
-    control = follower(LeaderWire({}))
+    control = follower(ScriptedTransport({}))
     control._log = LostLog(Store())
     with pytest.raises(Unavailable, match="does not have a leader"):
         await quickly(monkeypatch, control.read_state)
@@ -161,7 +163,7 @@ async def test_raft_log_failure_is_reported_immediately() -> None:
             self.failure = reason
             raise NoQuorumError(reason)
 
-    control = follower(LeaderWire({}))
+    control = follower(ScriptedTransport({}))
     control._log = FailingLog(Store())
     async with asyncio.timeout(5):
         with pytest.raises(Unavailable, match="its disk is full"):

@@ -17,17 +17,17 @@ from swarmpy.model.network_tables import digest
 from swarmpy.plan.network import tables
 from swarmpy.ports import Body, Diagnosis, Peer, RemoteError, TransportError
 from tests.manager.fakes import pipe
-from tests.manager.test_control import Dice
+from tests.manager.test_control import CountingEntropy
 from tests.manager.test_unresponsive_nodes import READER, in_virtual_time
-from tests.plan.network.test_diagnostics import ALL, NETWORK, Ward
+from tests.plan.network.test_diagnostics import ALL, NETWORK, DiagnosticCluster
 
 
-class Clinic:
+class DiagnosticsHarness:
     """Diagnostics on the leader, with nodes whose responses the test controls."""
 
     def __init__(self) -> None:
-        self.ward = Ward()
-        self.doctor = NetworkDiagnostics(Dice(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # acts as its own notifier
+        self.ward = DiagnosticCluster()
+        self.doctor = NetworkDiagnostics(CountingEntropy(), lambda: "m1:2377", self.call, self)  # type: ignore[arg-type]  # acts as its own notifier
         self.sessions: Callable[[], dict[str, Session]] = dict
         self.missing: list[str] = []
         self.mute: set[str] = set()
@@ -67,7 +67,7 @@ class Clinic:
 
 def test_healthy_when_all_nodes_report() -> None:
     async def work() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         found = await clinic.examine(NETWORK)
         assert found == Diagnosis((NETWORK,), ALL, (), 0, ())
         assert found.healthy
@@ -80,7 +80,7 @@ def test_healthy_when_all_nodes_report() -> None:
 
 def test_missing_nodes_are_listed_at_once_and_unresponsive_after_timeout() -> None:
     async def missing() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.missing = ["node-b"]
         found = await clinic.examine(NETWORK)
         assert found.unresponsive == ("node-b",)
@@ -90,7 +90,7 @@ def test_missing_nodes_are_listed_at_once_and_unresponsive_after_timeout() -> No
     assert in_virtual_time(missing) < 2
 
     async def mute() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.mute = {"node-c"}
         found = await clinic.examine(NETWORK)
         assert (found.reported, found.unresponsive) == (("node-a", "node-b"), ("node-c",))
@@ -100,7 +100,7 @@ def test_missing_nodes_are_listed_at_once_and_unresponsive_after_timeout() -> No
 
 def test_does_not_wait_for_node_unreachable_by_peers() -> None:
     async def work() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.mute = {"node-c"}
         whole = clinic.ward.report
 
@@ -116,14 +116,14 @@ def test_does_not_wait_for_node_unreachable_by_peers() -> None:
 
 def test_waits_for_leader_then_fails() -> None:
     async def soon() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.leaderless = 5
         assert (await clinic.examine(NETWORK)).healthy
 
     in_virtual_time(soon)
 
     async def never() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.leaderless = 10**9
         with pytest.raises(Unavailable, match="no leader is available"):
             await clinic.examine(NETWORK)
@@ -136,14 +136,14 @@ def test_waits_for_leader_then_fails() -> None:
 def test_unknown_network_is_rejected() -> None:
     async def work() -> None:
         with pytest.raises(NotFound, match="network nope not found"):
-            await Clinic().examine("nope")
+            await DiagnosticsHarness().examine("nope")
 
     in_virtual_time(work)
 
 
 def test_unexpected_mismatched_or_malformed_reports_are_rejected() -> None:
     async def work() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         clinic.mute = {"node-b", "node-c"}
         examining = asyncio.ensure_future(clinic.examine(NETWORK))
         await asyncio.sleep(2)
@@ -168,7 +168,7 @@ def test_unexpected_mismatched_or_malformed_reports_are_rejected() -> None:
 
 def test_sync_status_comes_from_sessions() -> None:
     async def work() -> None:
-        clinic = Clinic()
+        clinic = DiagnosticsHarness()
         state = clinic.ward.state
         held = tables.build_table(state, state.networks[NETWORK])
         _, end = pipe(READER, Peer("node-a", "worker", "c", "1"))

@@ -17,7 +17,7 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.plan.admission.tasks import split_report
-from tests.manager.test_writer import Running
+from tests.manager.test_writer import WriterHarness
 
 MOST = RaftSettings().max_entry
 
@@ -29,8 +29,8 @@ def text(name: str, replicas: int, size: int) -> str:
 
 
 @pytest.fixture
-async def running() -> AsyncIterator[Running]:
-    made = Running()
+async def running() -> AsyncIterator[WriterHarness]:
+    made = WriterHarness()
     await made.begin()
     about = NodeDescription(hostname="m1", nano_cpus=1)
     await made.writer.submit(ObserveNode(node="m1", state=NodeState.READY, description=about))
@@ -40,13 +40,13 @@ async def running() -> AsyncIterator[Running]:
     await asyncio.gather(made.task, return_exceptions=True)
 
 
-async def all_placed(running: Running, service: str, count: int) -> None:
+async def all_placed(running: WriterHarness, service: str, count: int) -> None:
     async with asyncio.timeout(20):
         while len([item for item in running.store.state.tasks_of(service) if item.node_id]) < count:
             await running.store.wait_changed(running.store.state.version, timeout=5)
 
 
-async def test_many_tasks_with_large_template(running: Running) -> None:
+async def test_many_tasks_with_large_template(running: WriterHarness) -> None:
     await running.writer.submit(CreateService(id="s", spec=text("web", 50, 60_000)))
     await all_placed(running, "s", 50)
     assert sum(map(len, running.log.entries)) > 2 * MOST
@@ -61,7 +61,7 @@ async def test_many_tasks_with_large_template(running: Running) -> None:
             await running.store.wait_changed(running.store.state.version, timeout=5)
 
 
-async def test_many_large_commands_at_once(running: Running) -> None:
+async def test_many_large_commands_at_once(running: WriterHarness) -> None:
     names = [f"s{number}" for number in range(30)]
     answers = await asyncio.gather(
         *(running.writer.submit(CreateService(id=name, spec=text(name, 1, 100_000))) for name in names)
@@ -69,7 +69,7 @@ async def test_many_large_commands_at_once(running: Running) -> None:
     assert [answer.id for answer in answers] == names
 
 
-async def test_oversized_change_is_rejected(running: Running) -> None:
+async def test_oversized_change_is_rejected(running: WriterHarness) -> None:
     node = running.store.state.nodes["m1"]
     spec = json.dumps({"Role": "manager", "Availability": "active", "Labels": {"a": "x" * MOST}})
     with pytest.raises(InvalidArgument) as refused:
@@ -77,7 +77,7 @@ async def test_oversized_change_is_rejected(running: Running) -> None:
     assert "bytes, and the limit is 1200000; reduce its size" in refused.value.message
 
 
-async def test_service_size_limit_leaves_room_for_updates(running: Running) -> None:
+async def test_service_size_limit_leaves_room_for_updates(running: WriterHarness) -> None:
     with pytest.raises(InvalidArgument) as refused:
         await running.writer.submit(CreateService(id="s", spec=text("web", 1, 300_000)))
     assert refused.value.message.endswith(
@@ -91,7 +91,7 @@ async def test_service_size_limit_leaves_room_for_updates(running: Running) -> N
     await all_placed(running, "s", 2)
 
 
-async def test_report_on_many_large_tasks(running: Running) -> None:
+async def test_report_on_many_large_tasks(running: WriterHarness) -> None:
     await running.writer.submit(CreateService(id="s", spec=text("web", 50, 60_000)))
     await all_placed(running, "s", 50)
     state = running.store.state

@@ -7,7 +7,7 @@ import asyncio
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.ports import Body, RaftMember, RaftRole, RaftStatus
-from tests.manager.test_control import Dice, FollowerLog
+from tests.manager.test_control import CountingEntropy, FollowerLog
 from tests.manager.test_unresponsive_nodes import BlackHole, in_virtual_time
 from tests.manager.test_writer import StepClock
 
@@ -32,7 +32,7 @@ class ElectingLog(FollowerLog):
         self._moved.set()
 
 
-class HalfDead(BlackHole):
+class DeadLeaderTransport(BlackHole):
     """A transport on which m2 is unresponsive."""
 
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
@@ -45,7 +45,9 @@ def test_diagnostics_switch_to_new_leader_immediately() -> None:
     async def examine() -> None:
         store = Store()
         log = ElectingLog(store)
-        manager = Manager("m1", lambda: "m1:2377", log, store, HalfDead(), StepClock(), Dice())  # type: ignore[arg-type]  # only calls are made
+        manager = Manager(
+            "m1", lambda: "m1:2377", log, store, DeadLeaderTransport(), StepClock(), CountingEntropy()
+        )  # type: ignore[arg-type]  # only calls are made
         asyncio.get_running_loop().call_later(1.0, log.elect, "m3")
         await manager.control.diagnose(())
 

@@ -30,10 +30,10 @@ from swarmpy.ports import (
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.state.changes import Put
 from tests.manager.fakes import Pipe, pipe
-from tests.manager.test_control import COMMAND, DONE, Dice, FollowerLog, control_over
+from tests.manager.test_control import COMMAND, DONE, CountingEntropy, FollowerLog, control_over
 
 READER = Peer("m1", "manager", "c", "1")
-EVER = 10_000.0
+FOREVER = 10_000.0
 
 
 def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
@@ -47,7 +47,7 @@ def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
         loop.close()
 
 
-async def over(jobs: Iterable[asyncio.Future[Any]]) -> None:
+async def stop_jobs(jobs: Iterable[asyncio.Future[Any]]) -> None:
     """Stop the background jobs."""
     jobs = list(jobs)
     for job in jobs:
@@ -61,13 +61,13 @@ class BlackHole:
     async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
         try:
             async with asyncio.timeout(timeout):
-                await asyncio.sleep(EVER)
+                await asyncio.sleep(FOREVER)
         except TimeoutError:
             raise TransportError(f"{address} did not answer within {timeout:g} s") from None
         raise AssertionError("unreachable")
 
 
-class DeafLog(FollowerLog):
+class StaleLeaderLog(FollowerLog):
     """A follower's log that never detects the loss of its leader."""
 
     answers = applies = True
@@ -79,7 +79,7 @@ class DeafLog(FollowerLog):
         return await super().leader_read_index()
 
     async def wait_status(self, previous):  # type: ignore[no-untyped-def]
-        await asyncio.sleep(EVER)
+        await asyncio.sleep(FOREVER)
 
     async def wait_applied(self, index: int, *, timeout: float = 5.0) -> None:
         if not self.applies:
@@ -87,9 +87,9 @@ class DeafLog(FollowerLog):
             raise NoQuorumError("cut off")
 
 
-def deaf(transport: object, *, answers: bool = True, applies: bool = True) -> ManagerControl:
+def stale_follower(transport: object, *, answers: bool = True, applies: bool = True) -> ManagerControl:
     store = Store()
-    log = DeafLog(store)
+    log = StaleLeaderLog(store)
     log.answers, log.applies = answers, applies
     return control_over(log, store, transport)
 
@@ -98,7 +98,7 @@ def deaf(transport: object, *, answers: bool = True, applies: bool = True) -> Ma
 def test_read_via_unresponsive_leader_times_out(call: str) -> None:
     async def read() -> None:
         with pytest.raises(Unavailable, match="does not have a leader"):
-            await getattr(deaf(BlackHole(), answers=False), call)()
+            await getattr(stale_follower(BlackHole(), answers=False), call)()
 
     assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
@@ -106,7 +106,7 @@ def test_read_via_unresponsive_leader_times_out(call: str) -> None:
 def test_write_via_unresponsive_leader_is_ambiguous() -> None:
     async def write() -> None:
         with pytest.raises(Ambiguous, match="outcome is unknown"):
-            await deaf(BlackHole()).submit(COMMAND)
+            await stale_follower(BlackHole()).submit(COMMAND)
 
     assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
 
@@ -114,7 +114,7 @@ def test_write_via_unresponsive_leader_is_ambiguous() -> None:
 def test_read_on_lagging_follower_times_out() -> None:
     async def read() -> None:
         with pytest.raises(Unavailable, match="lags behind"):
-            await deaf(BlackHole(), applies=False).read_state()
+            await stale_follower(BlackHole(), applies=False).read_state()
 
     assert in_virtual_time(read) <= manager_control.REQUEST_TIMEOUT
 
@@ -125,7 +125,7 @@ def test_committed_write_succeeds_despite_partition() -> None:
             return DONE
 
     async def write() -> None:
-        assert (await deaf(Wire(), applies=False).submit(COMMAND)).id == "s"
+        assert (await stale_follower(Wire(), applies=False).submit(COMMAND)).id == "s"
 
     assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
 
@@ -155,7 +155,7 @@ def test_logs_via_unresponsive_leader_report_every_node() -> None:
         hole = BlackHole()
         broker = LogBroker(
             placed("a", "b"),
-            Dice(),
+            CountingEntropy(),
             lambda: "m1:2377",
             lambda how, body: hole.call("m2", how, body),
             AgentNotifier(dict),
@@ -182,7 +182,7 @@ def test_logs_wait_for_the_next_leader() -> None:
             return answer
 
         frames = await gathered(
-            LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, AgentNotifier(dict)), "a"
+            LogBroker(placed("a"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict)), "a"
         )
         assert problems(frames) == ["node a is not available"]
         assert len(answers) <= 1
@@ -190,11 +190,11 @@ def test_logs_wait_for_the_next_leader() -> None:
     assert in_virtual_time(read) < 2
 
 
-class Stuck(Pipe):
+class BlockedPipe(Pipe):
     """A session to a dead host that has not been detected yet. Sends block."""
 
     async def send(self, body: Body) -> None:
-        await asyncio.sleep(EVER)
+        await asyncio.sleep(FOREVER)
 
 
 def test_unresponsive_nodes_do_not_block_other_logs() -> None:
@@ -204,14 +204,14 @@ def test_unresponsive_nodes_do_not_block_other_logs() -> None:
         messenger = AgentNotifier(lambda: held)
         broker = LogBroker(
             store,
-            Dice(),
+            CountingEntropy(),
             lambda: "m1:2377",
             lambda how, body: broker.serve_subscribe(READER, body),
             messenger,
         )
         far = {node: Peer(node, "worker", "c", "2") for node in "abcd"}
         near_end, leaders_end = pipe(far["d"], READER)
-        held |= {node: Session(node, Stuck(far[node]), 0.0) for node in "abc"}  # type: ignore[arg-type]
+        held |= {node: Session(node, BlockedPipe(far[node]), 0.0) for node in "abc"}  # type: ignore[arg-type]
         held["d"] = Session("d", leaders_end, 0.0)  # type: ignore[arg-type]
 
         async def agent() -> None:
@@ -230,8 +230,8 @@ def test_unresponsive_nodes_do_not_block_other_logs() -> None:
         await working
         assert problems(frames) == [f"node {node} is not available" for node in "abc"]
         assert [frame.data for frame in frames if frame.data] == [b"hello\n"]
-        await over(broker._background)  # the unsubscribe
-        await over(messenger._in_flight)
+        await stop_jobs(broker._background)  # the unsubscribe
+        await stop_jobs(messenger._in_flight)
 
     assert in_virtual_time(read) <= SEND_TIMEOUT + 1
 
@@ -246,7 +246,7 @@ def test_truncated_log_stream_is_reported(says_end: bool) -> None:
                 asked.put_nowait(body)
             return {"missing": []}
 
-        broker = LogBroker(placed("a"), Dice(), lambda: "m1:2377", call, AgentNotifier(dict))
+        broker = LogBroker(placed("a"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict))
         reading = asyncio.ensure_future(gathered(broker, "a"))
         body = await asked.get()
         mine, readers = pipe(Peer("a", "worker", "c", "2"), READER)
@@ -278,7 +278,7 @@ def test_closing_reader_unblocks_all_publishers() -> None:
         await asyncio.sleep(1)
         subscription.close()
         _, left = await asyncio.wait(nodes, timeout=1)
-        await over(left)
+        await stop_jobs(left)
         assert not left
 
     in_virtual_time(read)

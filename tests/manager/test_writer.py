@@ -38,7 +38,7 @@ class StepClock:
         return self.mono
 
 
-class Running:
+class WriterHarness:
     """A leading writer over an in-memory log."""
 
     def __init__(self) -> None:
@@ -63,8 +63,8 @@ class Running:
 
 
 @pytest.fixture
-async def running() -> AsyncIterator[Running]:
-    made = Running()
+async def running() -> AsyncIterator[WriterHarness]:
+    made = WriterHarness()
     await made.begin()
     yield made
     made.task.cancel()
@@ -75,7 +75,7 @@ def create(name: str, replicas: int = 3, **more: str) -> CreateService:
     return CreateService(id=f"id-{name}", spec=SPEC % (name, replicas), **more)
 
 
-async def test_service_tasks_are_assigned_in_one_entry(running: Running) -> None:
+async def test_service_tasks_are_assigned_in_one_entry(running: WriterHarness) -> None:
     before = len(running.log.entries)
     result = await running.writer.submit(create("web"))
     tasks = running.store.state.tasks_of(result.id)
@@ -85,7 +85,7 @@ async def test_service_tasks_are_assigned_in_one_entry(running: Running) -> None
     assert result.index == running.store.state.version
 
 
-async def test_concurrent_commands_share_one_batch(running: Running) -> None:
+async def test_concurrent_commands_share_one_batch(running: WriterHarness) -> None:
     running.log.hold = asyncio.Event()
     first = asyncio.ensure_future(running.writer.submit(create("a")))
     await asyncio.sleep(0)
@@ -97,7 +97,7 @@ async def test_concurrent_commands_share_one_batch(running: Running) -> None:
     assert len(running.log.entries) == before + 2
 
 
-async def test_rejection_waits_for_commit_and_changes_nothing(running: Running) -> None:
+async def test_rejection_waits_for_commit_and_changes_nothing(running: WriterHarness) -> None:
     await running.writer.submit(create("web"))
     state = running.store.state
     with pytest.raises(AlreadyExists):
@@ -107,7 +107,7 @@ async def test_rejection_waits_for_commit_and_changes_nothing(running: Running) 
     assert running.store.state.services == state.services
 
 
-async def test_deposed_leader_returns_no_permanent_error(running: Running) -> None:
+async def test_deposed_leader_returns_no_permanent_error(running: WriterHarness) -> None:
     """The state that the rejection is based on may have been changed by a newer leader."""
     await running.writer.submit(create("web"))
 
@@ -119,7 +119,7 @@ async def test_deposed_leader_returns_no_permanent_error(running: Running) -> No
         await running.writer.submit(create("web"))
 
 
-async def test_duplicate_name_in_one_batch(running: Running) -> None:
+async def test_duplicate_name_in_one_batch(running: WriterHarness) -> None:
     one = create("same")
     two = CreateService(id="other", spec=SPEC % ("same", 1))
     answers = await asyncio.gather(
@@ -128,7 +128,7 @@ async def test_duplicate_name_in_one_batch(running: Running) -> None:
     assert [type(answer).__name__ for answer in answers] == ["Result", "AlreadyExists"]
 
 
-async def test_retried_request_is_applied_once(running: Running) -> None:
+async def test_retried_request_is_applied_once(running: WriterHarness) -> None:
     command = create("web", request_id="r1")
     first = await running.writer.submit(command)
     again = await running.writer.submit(command)
@@ -137,12 +137,12 @@ async def test_retried_request_is_applied_once(running: Running) -> None:
     assert both[0].id == both[1].id
 
 
-async def test_stale_version_is_rejected(running: Running) -> None:
+async def test_stale_version_is_rejected(running: WriterHarness) -> None:
     with pytest.raises(OutOfSequence):
         await running.writer.submit(UpdateCluster(version=99, spec="{}"))
 
 
-async def test_leadership_loss_fails_all_pending_commands(running: Running) -> None:
+async def test_leadership_loss_fails_all_pending_commands(running: WriterHarness) -> None:
     running.log.hold = asyncio.Event()
     caught = asyncio.ensure_future(running.writer.submit(create("a")))
     await asyncio.sleep(0)
@@ -158,7 +158,7 @@ async def test_leadership_loss_fails_all_pending_commands(running: Running) -> N
         await running.writer.submit(create("c"))
 
 
-async def test_entry_size_is_independent_of_service_size(running: Running) -> None:
+async def test_entry_size_is_independent_of_service_size(running: WriterHarness) -> None:
     await running.writer.submit(
         ObserveNode(node="m1", state=NodeState.READY, description=NodeDescription(hostname="m1", nano_cpus=1))
     )
@@ -169,7 +169,7 @@ async def test_entry_size_is_independent_of_service_size(running: Running) -> No
     assert max(sizes) <= MAX_PLANNED_CHANGES + 1
 
 
-async def test_batch_based_on_stale_state_is_readmitted(running: Running) -> None:
+async def test_batch_based_on_stale_state_is_readmitted(running: WriterHarness) -> None:
     running.log.hold = asyncio.Event()
     answer = asyncio.ensure_future(running.writer.submit(create("late")))
     await asyncio.sleep(0)
@@ -195,7 +195,7 @@ def test_cluster_time_never_goes_back() -> None:
 
 
 async def test_new_leader_resets_node_timeouts_before_planning() -> None:
-    running = Running()
+    running = WriterHarness()
     await running.begin()
     seen = ObserveNode(node="m1", state=NodeState.UNKNOWN, message="the leader changed")
     await running.writer.submit(seen)
@@ -215,7 +215,7 @@ async def test_new_leader_resets_node_timeouts_before_planning() -> None:
 
 
 async def test_term_start_with_thousands_of_nodes_spans_entries() -> None:
-    running = Running()
+    running = WriterHarness()
     await running.begin()
     running.task.cancel()
     await asyncio.gather(running.task, return_exceptions=True)
@@ -250,7 +250,7 @@ async def test_term_start_with_thousands_of_nodes_spans_entries() -> None:
 
 
 async def test_one_planner_per_term_is_prepared_before_planning() -> None:
-    running = Running()
+    running = WriterHarness()
     await running.begin()
     await running.writer.submit(create("web"))
     running.task.cancel()
@@ -282,7 +282,7 @@ async def test_one_planner_per_term_is_prepared_before_planning() -> None:
 
 async def test_long_plan_yields_to_event_loop() -> None:
     """A leader that blocks the event loop for seconds would be considered dead."""
-    running, heard = Running(), list[str]()
+    running, heard = WriterHarness(), list[str]()
 
     class Slow(Planner):
         def plan_steps(self, now: int, state: ClusterState) -> PlanSteps:
@@ -316,7 +316,7 @@ async def test_long_plan_yields_to_event_loop() -> None:
 @pytest.mark.parametrize("part", ["admission", "plan"])
 async def test_callers_get_error_when_writer_fails(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """An unresolved command would block a promotion indefinitely, and with it all other role changes."""
-    running = Running()
+    running = WriterHarness()
 
     def fails(*_: object, **__: object) -> None:
         raise ZeroDivisionError

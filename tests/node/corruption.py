@@ -32,12 +32,12 @@ from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from tests.adapters.raft.test_corruption import KEY, with_snapshot
-from tests.report import RELIABILITY, Report, flag
+from tests.report import RELIABILITY, Report, add_write_option
 
 NOW = 1_700_000_000_000_000_000
 PAGE = 512
-NOTICED = (CorruptError, PkiError, ValueError, OSError)
-NOTHING = (agent_journal.SavedState(), agent_journal.SavedNetworks())
+DETECTION_ERRORS = (CorruptError, PkiError, ValueError, OSError)
+EMPTY_AGENT_STATE = (agent_journal.SavedState(), agent_journal.SavedNetworks())
 """The agent's empty state, which it falls back to. The leader then resends everything."""
 
 Content = dict[str, object]
@@ -73,7 +73,7 @@ def _moved(data: bytearray, rng: random.Random, end: int) -> None:
     data[target : target + size] = data[source : source + size]
 
 
-def _cut(data: bytearray, rng: random.Random, end: int) -> None:
+def _truncated(data: bytearray, rng: random.Random, end: int) -> None:
     del data[rng.randrange(end) :]
 
 
@@ -83,7 +83,7 @@ def _repeated(data: bytearray, rng: random.Random, end: int) -> None:
 
 
 KINDS: dict[str, Damage] = {
-    "bit": _bit, "byte": _byte, "zeroed page": _zeros, "noise": _noise, "moved": _moved, "cut": _cut,
+    "bit": _bit, "byte": _byte, "zeroed page": _zeros, "noise": _noise, "moved": _moved, "cut": _truncated,
     "repeated": _repeated,
 }  # fmt: skip
 
@@ -174,7 +174,7 @@ def read(platter: SimStorage) -> Content:
     for name, reader in readers.items():
         try:
             found[name] = reader()
-        except NOTICED as error:
+        except DETECTION_ERRORS as error:
             found[name] = error
     return found
 
@@ -196,7 +196,9 @@ def outcome(whole: Content, found: Content) -> str:
     """
     noticed = False
     for name, content in whole.items():
-        if isinstance(found[name], Exception) or (found[name] in NOTHING and content not in NOTHING):
+        if isinstance(found[name], Exception) or (
+            found[name] in EMPTY_AGENT_STATE and content not in EMPTY_AGENT_STATE
+        ):
             noticed = True
         elif found[name] != content:
             return f"SERVED: {name} is {found[name]!r:.300}"
@@ -223,7 +225,7 @@ def main(argv: list[str]) -> int:
     )
     parser.add_argument("--count", type=int, default=2000)
     parser.add_argument("--seed", type=int, default=1)
-    flag(parser)
+    add_write_option(parser)
     args = parser.parse_args(argv)
     logging.disable(logging.CRITICAL)
     with Report("tests.node.corruption", write=args.write, page=RELIABILITY) as report:

@@ -16,8 +16,8 @@ from pathlib import Path
 from swarmpy.daemon import SystemDependencies
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.node.preflight import check_disk, manager_blocker
-from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
-from tests.adapters.raft.one_member import leading
+from tests.adapters.raft.fakes import FakeTransport, ListStateMachine, Network
+from tests.adapters.raft.one_member import wait_until_leader
 
 
 async def message(tools: SystemDependencies) -> str:
@@ -30,12 +30,12 @@ async def message(tools: SystemDependencies) -> str:
 
 async def manage(tools: SystemDependencies) -> None:
     """Run a Raft log until it holds a few megabytes."""
-    encryptor, transport = tools.make_encryptor(create=True), FakeWire(Network(1), "a")
+    encryptor, transport = tools.make_encryptor(create=True), FakeTransport(Network(1), "a")
     log = tools.make_log(
-        "a", "a:2377", transport, ListMachine(), encryptor, bootstrap=True, on_empty_log=lambda: None
+        "a", "a:2377", transport, ListStateMachine(), encryptor, bootstrap=True, on_empty_log=lambda: None
     )
     await log.start()
-    await leading(log)
+    await wait_until_leader(log)
     for _ in range(8):
         await log.propose(bytes(1 << 19))
     await log.stop()

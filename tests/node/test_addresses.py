@@ -10,15 +10,19 @@ import pytest
 from swarmpy.node.addresses import resolve_advertise, resolve_after_move, resolve_data_path, resolve_listen
 from swarmpy.node.dependencies import Interface
 
-EVERY = (Interface("br-up", "192.0.2.1"), Interface("docker0", "172.17.0.1"), Interface("eth0", "192.0.2.2"))
+ALL_INTERFACES = (
+    Interface("br-up", "192.0.2.1"),
+    Interface("docker0", "172.17.0.1"),
+    Interface("eth0", "192.0.2.2"),
+)
 
 
 def test_engine_like_interface_can_be_named_but_is_not_detected() -> None:
     """An uplink bridge may have a name like those of the Engine's bridges."""
-    assert resolve_advertise("br-up", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.1", 2377)
-    assert resolve_listen("br-up:2400", lambda: EVERY) == ("192.0.2.1", 2400)
-    assert resolve_data_path("br-up", lambda: EVERY) == "192.0.2.1"
-    assert resolve_advertise("", ("0.0.0.0", 2377), lambda: EVERY) == ("192.0.2.2", 2377)
+    assert resolve_advertise("br-up", ("0.0.0.0", 2377), lambda: ALL_INTERFACES) == ("192.0.2.1", 2377)
+    assert resolve_listen("br-up:2400", lambda: ALL_INTERFACES) == ("192.0.2.1", 2400)
+    assert resolve_data_path("br-up", lambda: ALL_INTERFACES) == "192.0.2.1"
+    assert resolve_advertise("", ("0.0.0.0", 2377), lambda: ALL_INTERFACES) == ("192.0.2.2", 2377)
 
 
 @pytest.mark.root

@@ -25,11 +25,11 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.scenarios.cluster import ClusterScenario
 from swarmpy.sim.workloads.clients import service_spec
 
-SENTENCE = re.compile(r"[^\n]{40,500}")
+ERROR_PATTERN = re.compile(r"[^\n]{40,500}")
 NAME = derive_id("sim service", "web")
 
 
-class Site:
+class ClusterHarness:
     """A simulated cluster with helpers to break and inspect individual nodes."""
 
     def __init__(self, managers: int = 1, workers: int = 0, *, seed: int = 5) -> None:
@@ -156,7 +156,7 @@ class Site:
         self.cluster.raft_checker.forget(box)
 
 
-async def shown(context: Site, name: str) -> dict[str, Any]:
+async def swarm_info(context: ClusterHarness, name: str) -> dict[str, Any]:
     """Return what `swarmpy info` gets from the node's API."""
 
     class OneNode:
@@ -173,14 +173,14 @@ async def shown(context: Site, name: str) -> dict[str, Any]:
     return made
 
 
-def no_traceback(caplog: pytest.LogCaptureFixture) -> None:
+def assert_no_traceback(caplog: pytest.LogCaptureFixture) -> None:
     told = [record for record in caplog.records if record.exc_info or "Traceback" in record.getMessage()]
     assert not told, caplog.text
 
 
-def says(view: NodeView, *parts: str) -> None:
+def assert_error(view: NodeView, *parts: str) -> None:
     assert view.state == "error"
-    assert SENTENCE.fullmatch(view.error), view.error
+    assert ERROR_PATTERN.fullmatch(view.error), view.error
     assert "Errno" not in view.error
     for part in parts:
         assert part in view.error, view.error
@@ -189,18 +189,18 @@ def says(view: NodeView, *parts: str) -> None:
 def test_full_disk_stops_log_until_space_is_freed(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(3)
         before = context.running()
         await context.fill("m1")
-        says(context.view("m1"), "disk is full", "free disk space", "restart automatically")
-        info = await shown(context, "m1")
+        assert_error(context.view("m1"), "disk is full", "free disk space", "restart automatically")
+        info = await swarm_info(context, "m1")
         assert info["LocalNodeState"] == "error"
         assert info["Error"] == context.view("m1").error
         await asyncio.sleep(20)
-        says(context.view("m1"), "disk is full")
+        assert_error(context.view("m1"), "disk is full")
         assert context.running() == before
         context.box("m1").storage.capacity = None
         await context.until(lambda: context.view("m1").state == "active", timeout=15)
@@ -208,13 +208,13 @@ def test_full_disk_stops_log_until_space_is_freed(
         assert before.items() <= context.running().items()
 
     context.run(scenario)
-    no_traceback(caplog)
+    assert_no_traceback(caplog)
 
 
 def test_daemon_started_on_full_disk_waits_and_keeps_containers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(3)
@@ -225,10 +225,10 @@ def test_daemon_started_on_full_disk_waits_and_keeps_containers(
         box.storage.capacity = box.storage.used
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "disk is full", "free disk space", "restart automatically")
-        assert (await shown(context, "m1"))["Error"] == context.view("m1").error
+        assert_error(context.view("m1"), "disk is full", "free disk space", "restart automatically")
+        assert (await swarm_info(context, "m1"))["Error"] == context.view("m1").error
         await asyncio.sleep(30)
-        says(context.view("m1"), "disk is full")
+        assert_error(context.view("m1"), "disk is full")
         assert context.running() == before
         box.storage.capacity = None
         await context.until(lambda: context.view("m1").state == "active", timeout=90)
@@ -236,7 +236,7 @@ def test_daemon_started_on_full_disk_waits_and_keeps_containers(
         assert before.items() <= context.running().items()
 
     context.run(scenario)
-    no_traceback(caplog)
+    assert_no_traceback(caplog)
 
 
 @pytest.mark.parametrize("seed", [5, 28])
@@ -245,7 +245,7 @@ def test_writes_fail_while_a_majority_of_disks_are_full(caplog: pytest.LogCaptur
 
     The next leader must not treat a manager whose log stopped as a dead host and reschedule its tasks.
     """
-    context = Site(managers=3, seed=seed)
+    context = ClusterHarness(managers=3, seed=seed)
 
     async def attempt(name: str) -> ClusterError:
         spec = service_spec(f"late-{name}", replicas=0, mark="x", image="web:1")
@@ -275,7 +275,7 @@ def test_writes_fail_while_a_majority_of_disks_are_full(caplog: pytest.LogCaptur
         assert before.items() <= context.running().items()
 
     context.run(scenario)
-    no_traceback(caplog)
+    assert_no_traceback(caplog)
 
 
 def corrupt(box: SimMachine) -> None:
@@ -286,7 +286,7 @@ def corrupt(box: SimMachine) -> None:
 def test_corrupt_journal_keeps_agent_running_and_repromotion_repairs_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await context.until(lambda: not context.box("m3").is_leader())
@@ -298,8 +298,8 @@ def test_corrupt_journal_keeps_agent_running_and_repromotion_repairs_it(
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m3"), "is corrupt at byte", "rejoin it")
-        assert (await shown(context, "m3"))["Error"] == context.view("m3").error
+        assert_error(context.view("m3"), "is corrupt at byte", "rejoin it")
+        assert (await swarm_info(context, "m3"))["Error"] == context.view("m3").error
         await asyncio.sleep(15)
         assert context.running() == before, "nothing was stopped, started or moved"
         await context.serve(9, "1")
@@ -321,12 +321,12 @@ def test_corrupt_journal_keeps_agent_running_and_repromotion_repairs_it(
         assert before.items() <= context.running().items()
 
     context.run(scenario)
-    no_traceback(caplog)
+    assert_no_traceback(caplog)
 
 
 def test_manager_with_missing_journal_does_not_vote_until_repromoted() -> None:
     """With an empty log it could vote twice, and entries held by two of three managers could be lost."""
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await context.until(lambda: not context.box("m3").is_leader())
@@ -338,7 +338,7 @@ def test_manager_with_missing_journal_does_not_vote_until_repromoted() -> None:
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
         await asyncio.sleep(10)
-        says(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
+        assert_error(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
         assert not [path for path in box.storage.live if path.startswith("raft/")]
         await context.set_role("m3", "worker")
         await context.until(lambda: context.view("m3").state == "active", timeout=60)
@@ -355,7 +355,7 @@ def test_manager_does_not_rejoin_after_log_is_deleted_from_full_disk() -> None:
     """The daemon restarts its log automatically. Rejoining with an empty one could lose acknowledged
     entries.
     """
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await context.until(lambda: any(context.box(f"m{number}").is_leader() for number in (1, 2)))
@@ -365,7 +365,7 @@ def test_manager_does_not_rejoin_after_log_is_deleted_from_full_disk() -> None:
         context.empty("m3")
         context.box("m3").storage.capacity = None
         await asyncio.sleep(60)
-        says(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
+        assert_error(context.view("m3"), "manager's Raft log is missing", "demote", "promote")
         await context.set_role("m3", "worker")
         await context.until(lambda: context.view("m3").state == "active", timeout=60)
         await context.set_role("m3", "manager")
@@ -377,7 +377,7 @@ def test_manager_does_not_rejoin_after_log_is_deleted_from_full_disk() -> None:
 
 
 def test_single_manager_does_not_bootstrap_after_log_is_deleted() -> None:
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(2)
@@ -387,7 +387,7 @@ def test_single_manager_does_not_bootstrap_after_log_is_deleted() -> None:
         context.box("m1").storage.capacity = None
         for _ in range(2):
             await asyncio.sleep(60)
-            says(context.view("m1"), "manager's Raft log is missing", "backup")
+            assert_error(context.view("m1"), "manager's Raft log is missing", "backup")
             assert context.running() == before
             context.box("m1").kill()
             context.box("m1").start()
@@ -396,7 +396,7 @@ def test_single_manager_does_not_bootstrap_after_log_is_deleted() -> None:
 
 
 def test_restored_journal_is_used_without_restart() -> None:
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(2)
@@ -406,9 +406,9 @@ def test_restored_journal_is_used_without_restart() -> None:
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "is corrupt at byte")
+        assert_error(context.view("m1"), "is corrupt at byte")
         await asyncio.sleep(60)
-        says(context.view("m1"), "is corrupt at byte")
+        assert_error(context.view("m1"), "is corrupt at byte")
         corrupt(box)  # flipping the same bits again restores it
         await context.until(lambda: context.view("m1").state == "active", timeout=90)
         await context.serve(3, "2")
@@ -418,7 +418,7 @@ def test_restored_journal_is_used_without_restart() -> None:
 
 
 def test_node_with_corrupt_journal_can_leave_and_init() -> None:
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(2)
@@ -427,7 +427,7 @@ def test_node_with_corrupt_journal_can_leave_and_init() -> None:
         corrupt(box)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "is corrupt at byte")
+        assert_error(context.view("m1"), "is corrupt at byte")
         async with asyncio.timeout(60):
             await context.stage.loop.spawn(box.process, context.node("m1").leave(force=True))
         assert context.view("m1") == NodeView(state="inactive")

@@ -19,29 +19,29 @@ from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.cluster import ClusterScenario
 from swarmpy.state.snapshot import ClusterState
 
-WISHES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
+DATA_PATH_ADDRESSES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
 """Each host's --data-path-addr."""
 
 
-SPARED: dict[str, frozenset[int]] = {}
+RESERVED_PORTS: dict[str, frozenset[int]] = {}
 """The ports that each node's routing mesh reserves for its manager, once the cluster has formed."""
 
 
-class Formed(ClusterScenario):
+class DataPathScenario(ClusterScenario):
     """A scenario that only forms a cluster with explicit data path addresses."""
 
     async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
         first = self.sim.machines["m1"]
         if machine is first:
             await node.init(InitRequest(
-                listen_address=machine.address, advertise_address=machine.address, data_path_address=WISHES["m1"],
+                listen_address=machine.address, advertise_address=machine.address, data_path_address=DATA_PATH_ADDRESSES["m1"],
                 data_path_port=5000, address_pools=("10.64.7.7/12", "192.168.0.0/20"), subnet_size=26,
             ))  # fmt: skip
             return
         while node.view().state != "active":
             request = JoinRequest(
                 (first.address,), self.tokens[machine.role], listen_address=machine.address,
-                advertise_address=machine.address, data_path_address=WISHES[machine.name],
+                advertise_address=machine.address, data_path_address=DATA_PATH_ADDRESSES[machine.name],
             )  # fmt: skip
             try:
                 await node.join(request)
@@ -55,12 +55,12 @@ class Formed(ClusterScenario):
         self.seen = state
         for box in self.sim.machines.values():
             member: Any = getattr(box.program_state["node"], "_member", None)
-            SPARED[box.name] = member._agent._reconciler.reserved_ports
+            RESERVED_PORTS[box.name] = member._agent._reconciler.reserved_ports
 
 
 @pytest.fixture(scope="module")
 def world() -> ClusterState:
-    cluster = Formed(3, managers=2, workers=1, clients=0, faults=[])
+    cluster = DataPathScenario(3, managers=2, workers=1, clients=0, faults=[])
     with quiet_logs():
         outcome = cluster.run()
     assert outcome.violation is None, outcome.violation
@@ -78,7 +78,7 @@ def test_data_addresses_of_init_and_join(world: ClusterState) -> None:
 
 def test_every_node_reports_listen_port(world: ClusterState) -> None:
     assert {node.listen_port for node in world.nodes} == {2377}
-    assert {"m1": {2377}, "m2": {2377}, "w1": frozenset()} == SPARED
+    assert {"m1": {2377}, "m2": {2377}, "w1": frozenset()} == RESERVED_PORTS
 
 
 def test_pools_size_and_port_of_init(world: ClusterState) -> None:

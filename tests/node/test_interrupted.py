@@ -20,7 +20,7 @@ from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor, PlaintextEncry
 from swarmpy.plan.admission.node import MESSAGE_LEFT
 from swarmpy.ports import Body, InitRequest, JoinRequest, TransportError
 from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
-from tests.node.test_broken_log import Site
+from tests.node.test_broken_log import ClusterHarness
 
 
 def test_leftover_key_does_not_block_join(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,7 +31,7 @@ def test_leftover_key_does_not_block_join(monkeypatch: pytest.MonkeyPatch) -> No
         return PlaintextEncryptor()
 
     monkeypatch.setattr(SimDependencies, "make_encryptor", encryptor)
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     for box in context.stage.machines.values():
         disk = box.make_disk()
         DataKeys.create(disk)
@@ -86,7 +86,7 @@ def test_node_with_log_on_separate_mount_can_leave_and_rejoin(tmp_path: Path) ->
 
 def test_manager_with_missing_record_keeps_log_until_forced_leave() -> None:
     """If it reported being in no cluster, the next init or join would erase the old cluster's state."""
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         box = context.box("m1")
@@ -109,7 +109,7 @@ def test_manager_with_missing_record_keeps_log_until_forced_leave() -> None:
 
 def test_interrupted_init_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node must not report itself active and then fail every request indefinitely."""
-    context = Site()
+    context = ClusterHarness()
     box = context.box("m1")
 
     async def never(self: Node, command: InitCluster) -> None:
@@ -133,7 +133,7 @@ def test_interrupted_init_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_leave_cancels_pending_join(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leave must succeed rather than report that the node is not part of a swarm."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
 
     async def never(self: SimDependencies, address: str, token: str) -> bytes:
         return await context.stage.loop.create_future()
@@ -153,7 +153,7 @@ def test_leave_cancels_pending_join(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_join_needs_only_one_reachable_manager() -> None:
     """Every remote address is tried, not only the first."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
 
     async def scenario() -> None:
         node, process = context.node("w1"), context.box("w1").process
@@ -171,7 +171,7 @@ def test_retried_join_reuses_node(monkeypatch: pytest.MonkeyPatch, role: str) ->
     """A lost reply must not leave a phantom node. If the node was removed meanwhile, the retry creates a new
     one.
     """
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     ask, lost = SimDependencies.bootstrap_call, []
 
     async def call(self: SimDependencies, address: str, bundle: bytes, method: str, body: Body) -> Body:
@@ -206,7 +206,7 @@ def test_retried_join_reuses_node(monkeypatch: pytest.MonkeyPatch, role: str) ->
 
 def test_node_that_fails_to_start_after_join_notifies_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the cluster would keep waiting for it."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
 
     async def scenario() -> None:
         node, process = context.node("w1"), context.box("w1").process
@@ -228,7 +228,7 @@ def test_node_that_fails_to_start_after_join_notifies_leader(monkeypatch: pytest
 
 def test_leave_with_corrupt_record_removes_containers() -> None:
     """Otherwise they would keep running beside their replacements."""
-    context = Site(managers=1, workers=2)
+    context = ClusterHarness(managers=1, workers=2)
 
     async def scenario() -> None:
         await context.serve(6)

@@ -9,15 +9,17 @@ from swarmpy.api.resources.events import EventHub
 from swarmpy.api.resources.logs import _LogReader
 from swarmpy.ports import LogQuery
 from swarmpy.sim.fakes.containers import Behaviour
-from tests.node.test_broken_log import NAME, Site
+from tests.node.test_broken_log import NAME, ClusterHarness
 
-CHATTY = Behaviour(output=tuple((float(second), "stdout", f"line {second}") for second in range(60)))
+LOGGING_BEHAVIOUR = Behaviour(
+    output=tuple((float(second), "stdout", f"line {second}") for second in range(60))
+)
 
 
 class Follower:
     """A client that follows the service's logs from its creation."""
 
-    def __init__(self, context: Site) -> None:
+    def __init__(self, context: ClusterHarness) -> None:
         self.context = context
         self.lines: Counter[tuple[str, str]] = Counter()
         """How often each line of each task was received."""
@@ -42,9 +44,9 @@ def test_follow_receives_logs_of_all_tasks() -> None:
     """This includes tasks whose containers had not started yet, and nodes that were temporarily
     unreachable.
     """
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     for name in ("m1", "w1"):
-        context.box(name).dockerd.behaviours["web:1"] = CHATTY
+        context.box(name).dockerd.behaviours["web:1"] = LOGGING_BEHAVIOUR
     follower = Follower(context)
 
     async def scenario() -> None:
@@ -74,8 +76,8 @@ def test_follow_receives_logs_of_all_tasks() -> None:
 
 def test_follow_survives_engine_restart_and_ends_on_disconnect() -> None:
     """An Engine restart ends all log streams, although the containers keep running."""
-    context = Site(managers=1)
-    context.box("m1").dockerd.behaviours["web:1"] = CHATTY
+    context = ClusterHarness(managers=1)
+    context.box("m1").dockerd.behaviours["web:1"] = LOGGING_BEHAVIOUR
     follower = Follower(context)
 
     async def scenario() -> None:
@@ -98,7 +100,7 @@ def test_follow_survives_engine_restart_and_ends_on_disconnect() -> None:
 
 def test_restarted_manager_emits_no_events_for_replayed_log() -> None:
     """Entries replayed at startup must not be announced as new services."""
-    context, hub = Site(managers=3), EventHub()
+    context, hub = ClusterHarness(managers=3), EventHub()
 
     async def listen() -> None:
         hub.watch(context.control("m3"))

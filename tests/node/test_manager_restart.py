@@ -6,13 +6,13 @@ import pytest
 
 from swarmpy.model.errors import Unavailable
 from swarmpy.node.member import ClusterMember
-from tests.node.test_broken_log import Site
+from tests.node.test_broken_log import ClusterHarness
 
 
 def test_starting_manager_reports_manager_role_and_needs_force_to_leave(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    place = Site(managers=3)
+    place = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await place.until(lambda: not place.box("m3").is_leader())
@@ -37,7 +37,7 @@ def test_starting_manager_reports_manager_role_and_needs_force_to_leave(
 
 def test_agent_start_is_retried_after_transient_kernel_error() -> None:
     """A transient error at daemon startup must not leave the node out of the cluster."""
-    place = Site(managers=3)
+    place = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await place.until(lambda: not place.box("m3").is_leader())
@@ -55,7 +55,7 @@ def test_agent_start_is_retried_after_transient_kernel_error() -> None:
     place.run(scenario)
 
 
-def off_for_three_months(place: Site, *names: str) -> None:
+def off_for_three_months(place: ClusterHarness, *names: str) -> None:
     """Keep the nodes off until their 90-day certificates have expired."""
     for name in names:
         place.box(name).kill()
@@ -64,7 +64,7 @@ def off_for_three_months(place: Site, *names: str) -> None:
 
 def test_single_manager_renews_expired_certificate() -> None:
     """It is the leader and has the CA key, so it needs no RPC, which would require a valid certificate."""
-    place = Site()
+    place = ClusterHarness()
 
     async def scenario() -> None:
         await place.serve(1)
@@ -81,7 +81,7 @@ def test_single_manager_renews_expired_certificate() -> None:
 
 
 def test_expired_certificate_is_reported() -> None:
-    place = Site(managers=1, workers=1)
+    place = ClusterHarness(managers=1, workers=1)
 
     async def scenario() -> None:
         await place.serve(2)

@@ -34,12 +34,12 @@ def failing(box: SimMachine) -> None:
     box.storage.failing_sync = 1
 
 
-def taken(box: SimMachine) -> None:
+def port_in_use(box: SimMachine) -> None:
     assert box.process is not None
     box.sim.net.listeners[box.address] = SimTransport(box.sim.net, box.host, box.process)
 
 
-class Troubled(ClusterScenario):
+class PreflightScenario(ClusterScenario):
     """Each host first tries to join with a fault, then without it if that was rejected."""
 
     def __init__(self, trouble: Callable[[SimMachine], None]) -> None:
@@ -76,14 +76,14 @@ class Troubled(ClusterScenario):
         (full, "cannot write to the state directory (No space left on device)", {"m1", "m2", "w1"}),
         (failing, "cannot write to the state directory (Input/output error)", {"m1", "m2", "w1"}),
         (small, "has 6 MB free and the Raft log needs 64", {"m1", "m2"}),
-        (taken, "cannot listen on 192.168.0.", {"m1", "m2"}),
+        (port_in_use, "cannot listen on 192.168.0.", {"m1", "m2"}),
     ],
 )
 def test_unfit_manager_is_rejected_before_it_is_registered(
     trouble: Callable[[SimMachine], None], sentence: str, refused: set[str]
 ) -> None:
     """Otherwise it would be listed as a node and have to be demoted and removed."""
-    cluster = Troubled(trouble)
+    cluster = PreflightScenario(trouble)
     with quiet_logs():
         outcome = cluster.run()
     assert outcome.violation is None, outcome.violation

@@ -55,7 +55,7 @@ async def test_interrupted_discard_is_repeated(
         kept.disk.mkdir(directory)
         kept.disk.replace(f"{directory}/1.log", b"promises")
     await kept.update(has_log=True)
-    member_id = LocalRaftMember(kept, lambda: "10.0.0.1:2377", _nobody)
+    member_id = LocalRaftMember(kept, lambda: "10.0.0.1:2377", _no_leader)
 
     def fail(*_: object) -> None:
         raise OSError("the disk does not answer")
@@ -71,5 +71,5 @@ async def test_interrupted_discard_is_repeated(
     assert (kept.current.generation, kept.current.has_log) == (1, False)
 
 
-async def _nobody(_: Body) -> Body:
+async def _no_leader(_: Body) -> Body:
     raise TransportError("there is no leader")

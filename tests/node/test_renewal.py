@@ -18,7 +18,7 @@ from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.identity import IDENTITY_FILE, NodeIdentity
 from swarmpy.ports import Body, TransportError
-from tests.node.test_broken_log import Site
+from tests.node.test_broken_log import ClusterHarness
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ DAY = 24 * 3600 * 10**9
 
 def test_manager_replaces_certificate_issued_with_clock_ahead() -> None:
     """After its clock is corrected, the manager must not be locked out by its future-dated certificate."""
-    context = Site()
+    context = ClusterHarness()
     context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
@@ -50,7 +50,7 @@ def test_manager_replaces_certificate_issued_with_clock_ahead() -> None:
 
 def test_leader_recovers_after_clock_was_briefly_ahead() -> None:
     """Its self-issued certificate must still work after a daemon restart, when another manager leads."""
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
     context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
@@ -77,7 +77,7 @@ def test_leader_recovers_after_clock_was_briefly_ahead() -> None:
 
 def test_worker_with_clock_ahead_does_not_renew_in_a_loop() -> None:
     """By its clock every new certificate is due at once, and each renewal costs a Raft commit."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
@@ -98,7 +98,7 @@ def test_worker_with_clock_ahead_does_not_renew_in_a_loop() -> None:
 
 def test_clock_far_behind_does_not_trigger_renewal() -> None:
     """As on a host without an RTC battery. The certificate would be expired once the clock is set."""
-    context = Site()
+    context = ClusterHarness()
     context.stage.loop.max_time = 10_000.0
 
     async def scenario() -> None:
@@ -115,7 +115,7 @@ def test_clock_far_behind_does_not_trigger_renewal() -> None:
 
 def test_late_renewal_does_not_restore_previous_role() -> None:
     """A promoted node must not end up with a worker certificate, which other managers reject."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
 
     async def scenario() -> None:
         member = context.node("w1")._member
@@ -138,10 +138,10 @@ def test_late_renewal_does_not_restore_previous_role() -> None:
     context.run(scenario)
 
 
-class Refusing:
+class UnwritableIdentity:
     """Makes the disk reject this node's identity file, and counts the node's renewal requests."""
 
-    def __init__(self, context: Site, name: str) -> None:
+    def __init__(self, context: ClusterHarness, name: str) -> None:
         self.context, self.name, self.asked = context, name, list[str]()
         self.refusing = True
         member = context.node(name)._member
@@ -178,11 +178,11 @@ class Refusing:
 @pytest.mark.parametrize("at_once", [False, True], ids=["later", "restarted at once"])
 def test_node_survives_weeks_of_unwritable_disk(caplog: pytest.LogCaptureFixture, at_once: bool) -> None:
     """The renewed certificate must be used even though it cannot be saved."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     context.stage.loop.max_time = 20_000.0
 
     async def scenario() -> None:
-        disk, old = Refusing(context, "w1"), context.node("w1")._member._identity.certificate
+        disk, old = UnwritableIdentity(context, "w1"), context.node("w1")._member._identity.certificate
         for days in (73, 73):  # a certificate is valid for 90 days
             for box in context.stage.machines.values():
                 box.clock.jump(days * DAY)
@@ -204,7 +204,7 @@ def test_node_survives_weeks_of_unwritable_disk(caplog: pytest.LogCaptureFixture
 
 
 def test_overdue_renewal_is_reported_before_expiry() -> None:
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     context.stage.loop.max_time = 30_000.0
 
     async def scenario() -> None:
@@ -223,10 +223,10 @@ def test_overdue_renewal_is_reported_before_expiry() -> None:
 
 def test_manager_starts_log_only_after_role_is_persisted() -> None:
     """Otherwise it would restart as a worker and discard the log."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
 
     async def scenario() -> None:
-        disk = Refusing(context, "w1")
+        disk = UnwritableIdentity(context, "w1")
         await context.set_role("w1", "manager")
         await asyncio.sleep(100)
         assert len(disk.asked) == 1
@@ -243,13 +243,13 @@ def test_manager_starts_log_only_after_role_is_persisted() -> None:
 
 
 def test_unpersisted_demotion_applies_after_restart() -> None:
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
 
     async def scenario() -> None:
         await context.until(lambda: any(context.box(name).is_leader() for name in ("m1", "m2", "m3")))
         name = next(name for name in ("m1", "m2", "m3") if not context.box(name).is_leader())
         leader = next(item for item in ("m1", "m2", "m3") if context.box(item).is_leader())
-        disk = Refusing(context, name)
+        disk = UnwritableIdentity(context, name)
         await context.set_role(name, "worker", leader)
         await context.until(lambda: not context.view(name).is_manager, 60)
         await asyncio.sleep(5)

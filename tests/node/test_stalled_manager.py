@@ -4,11 +4,11 @@ from functools import partial
 
 from swarmpy.api import render
 from swarmpy.ports import InitRequest, UnreadableEntryError
-from tests.node.test_broken_log import Site
+from tests.node.test_broken_log import ClusterHarness
 
 
 def test_a_manager_that_cannot_apply_the_log_is_shown_as_stalled():
-    context = Site(managers=3)
+    context = ClusterHarness(managers=3)
 
     def unreadable(index, entry):
         raise UnreadableEntryError("a newer swarmpy wrote it")
@@ -33,7 +33,7 @@ def test_force_new_cluster_on_a_node_in_no_cluster_initialises_one(monkeypatch):
     monkeypatch.setattr(
         "swarmpy.sim.scenarios.cluster.InitRequest", partial(InitRequest, force_new_cluster=True)
     )
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario():
         await context.serve(1)

@@ -12,7 +12,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.node import record
 from swarmpy.node.member import ClusterMember
 from swarmpy.ports import Disk
-from tests.node.test_broken_log import Site, says
+from tests.node.test_broken_log import ClusterHarness, assert_error
 
 
 class Unreadable:
@@ -33,7 +33,7 @@ def test_unreadable_record_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Recovery must not need another daemon restart."""
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         await context.serve(2)
@@ -42,7 +42,7 @@ def test_unreadable_record_is_retried(
         disk = Unreadable(monkeypatch)
         box.start()
         await context.until(lambda: box.program_state.get("joined"))
-        says(context.view("m1"), "cannot read", "retrying")
+        assert_error(context.view("m1"), "cannot read", "retrying")
         disk.refuses = False
         await context.until(lambda: context.node("m1").control)
         assert context.view("m1").state == "active"
@@ -56,7 +56,7 @@ def test_manager_with_unreadable_record_needs_force_to_leave(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It may be the only manager, in which case leaving erases the whole cluster."""
-    context = Site()
+    context = ClusterHarness()
 
     async def scenario() -> None:
         box = context.box("m1")
@@ -79,7 +79,7 @@ def test_role_change_is_retried_after_thread_exhaustion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Recovery must not need a daemon restart."""
-    context = Site(managers=1, workers=1)
+    context = ClusterHarness(managers=1, workers=1)
     errors, take = [RuntimeError("can't start new thread")], ClusterMember._start_manager
 
     async def start(self: ClusterMember, **how: Any) -> None:
@@ -98,7 +98,7 @@ def test_role_change_is_retried_after_thread_exhaustion(
 
 
 def test_failed_background_task_is_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
-    context = Site()
+    context = ClusterHarness()
     errors, keep = [RuntimeError("can't start new thread")], ClusterMember._persist_managers
 
     async def fail(self: ClusterMember) -> None:

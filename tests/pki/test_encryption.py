@@ -11,10 +11,10 @@ from swarmpy.pki.encryption import AesGcmEncryptor, DataKeys, PlaintextEncryptor
 from swarmpy.pki.errors import EncryptionError, LockedError
 
 KEY, OTHER = bytes(range(32)), bytes(32)
-SEALER = AesGcmEncryptor(KEY)
+ENCRYPTOR = AesGcmEncryptor(KEY)
 
 
-@pytest.mark.parametrize("sealer", [SEALER, PlaintextEncryptor()], ids=["real", "plain"])
+@pytest.mark.parametrize("sealer", [ENCRYPTOR, PlaintextEncryptor()], ids=["real", "plain"])
 @settings(max_examples=60)
 @given(data=st.binary(max_size=200), aad=st.binary(max_size=40), other=st.binary(max_size=40))
 def test_round_trip_and_associated_data(sealer, data: bytes, aad: bytes, other: bytes) -> None:
@@ -28,29 +28,29 @@ def test_round_trip_and_associated_data(sealer, data: bytes, aad: bytes, other: 
 @settings(max_examples=200)
 @given(st.data())
 def test_any_bit_flip_is_detected(data) -> None:
-    sealed = bytearray(SEALER.encrypt(b"some secret text", b"here"))
+    sealed = bytearray(ENCRYPTOR.encrypt(b"some secret text", b"here"))
     sealed[data.draw(st.integers(0, len(sealed) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     with pytest.raises(EncryptionError):
-        SEALER.decrypt(bytes(sealed), b"here")
+        ENCRYPTOR.decrypt(bytes(sealed), b"here")
 
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_fail_to_decrypt(data: bytes) -> None:
-    for encryptor in (SEALER, PlaintextEncryptor()):
+    for encryptor in (ENCRYPTOR, PlaintextEncryptor()):
         with pytest.raises(EncryptionError):
             encryptor.decrypt(data)
 
 
 def test_ciphertext_size_and_randomization() -> None:
-    one, two = SEALER.encrypt(b"x"), SEALER.encrypt(b"x")
+    one, two = ENCRYPTOR.encrypt(b"x"), ENCRYPTOR.encrypt(b"x")
     assert one != two
     assert len(one) == 1 + encryption.OVERHEAD
-    assert b"secret text" not in SEALER.encrypt(b"secret text")
+    assert b"secret text" not in ENCRYPTOR.encrypt(b"secret text")
 
 
 def test_decryption_needs_same_key_but_not_same_instance() -> None:
-    sealed = SEALER.encrypt(b"x")
+    sealed = ENCRYPTOR.encrypt(b"x")
     assert AesGcmEncryptor(KEY).decrypt(sealed) == b"x"
     with pytest.raises(EncryptionError, match="does not have"):
         AesGcmEncryptor(OTHER).decrypt(sealed)

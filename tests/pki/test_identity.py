@@ -13,7 +13,7 @@ from swarmpy.pki.errors import CertificateError, EncryptionError
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr, renewal_time
 from tests.pki.conftest import NOW
 
-SEALER = AesGcmEncryptor(bytes(32))
+ENCRYPTOR = AesGcmEncryptor(bytes(32))
 
 
 def node(authority: CertificateAuthority, node_id="n1", role="worker", cluster="c") -> NodeIdentity:
@@ -23,8 +23,8 @@ def node(authority: CertificateAuthority, node_id="n1", role="worker", cluster="
 
 def test_identity_is_saved_encrypted(authority: CertificateAuthority, store) -> None:
     mine = node(authority)
-    mine.save(store, SEALER)
-    assert NodeIdentity.load(store, SEALER) == mine
+    mine.save(store, ENCRYPTOR)
+    assert NodeIdentity.load(store, ENCRYPTOR) == mine
     assert mine.check(NOW).node_id == "n1"
     on_disk = b"".join(store.files.values())
     assert b"PRIVATE" not in on_disk
@@ -35,7 +35,7 @@ def test_identity_is_saved_encrypted(authority: CertificateAuthority, store) -> 
 
 def test_missing_or_invalid_identity_file(store) -> None:
     with pytest.raises(FileNotFoundError):
-        NodeIdentity.load(store, SEALER)
+        NodeIdentity.load(store, ENCRYPTOR)
     for nonsense in (b"", b"[]", b"{}", b'{"cert": 1}', b'{"cert": "AA=="}'):
         store.files[identity.IDENTITY_FILE] = PlaintextEncryptor().encrypt(nonsense, identity._AAD)
         with pytest.raises(EncryptionError, match="invalid format"):

@@ -163,7 +163,7 @@ def service(dice: random.Random, name: str) -> str:
     )
 
 
-def of_user(dice: random.Random, state: ClusterState) -> c.AnyCommand:
+def user_command(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """Create, update or remove a service."""
     name = dice.choice(SERVICES)
     present = state.services.get(f"service-{name}")
@@ -186,7 +186,7 @@ def of_user(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     )
 
 
-def of_network(dice: random.Random, state: ClusterState) -> c.AnyCommand:
+def network_command(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """Create or remove a network, or attach or detach a standalone container."""
     name = dice.choice((*NETWORKS, "ingress"))
     key = f"network-{name}"
@@ -207,7 +207,7 @@ def of_network(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     return c.RemoveNetwork(network=key)
 
 
-def of_operator(dice: random.Random, state: ClusterState) -> c.AnyCommand:
+def operator_command(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     """Add, update or remove a node."""
     name = dice.choice(NODES)
     present = state.nodes.get(f"node-{name}")
@@ -231,7 +231,7 @@ def of_operator(dice: random.Random, state: ClusterState) -> c.AnyCommand:
     return c.UpdateNode(node=present.id, version=present.version, spec=json.dumps(raw))
 
 
-def of_dispatcher(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
+def dispatcher_command(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
     """Report a change in a node's liveness."""
     name = dice.choice(NODES)
     state = NodeState.READY if dice.random() < 0.8 else dice.choice([NodeState.DISCONNECTED, NodeState.DOWN])
@@ -239,7 +239,7 @@ def of_dispatcher(dice: random.Random, cluster_state: ClusterState) -> c.AnyComm
     return c.ObserveNode(node=f"node-{name}", state=state, description=about)
 
 
-def of_agent(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
+def agent_command(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
     """Report state changes for a node's tasks, half of them toward the desired state."""
     where = f"node-{dice.choice(NODES)}"
     statuses: list[tuple[str, TaskStatus]] = []
@@ -253,8 +253,8 @@ def of_agent(dice: random.Random, cluster_state: ClusterState) -> c.AnyCommand:
     return c.ReportTasks(node=where, statuses=tuple(statuses))
 
 
-def arrival(dice: random.Random, state: ClusterState) -> c.AnyCommand:
-    kinds = (of_agent, of_user, of_dispatcher, of_operator, of_network)
+def random_command(dice: random.Random, state: ClusterState) -> c.AnyCommand:
+    kinds = (agent_command, user_command, dispatcher_command, operator_command, network_command)
     [kind] = dice.choices(kinds, weights=(12, 4, 1, 1, 1))
     return kind(dice, state)
 
@@ -274,7 +274,7 @@ def test_cache_does_not_change_plans(seed: int) -> None:
     leader = Leader(PlanHarness(*nodes, history=dice.choice([0, 1, 2, 5])), most)
     for step in range(STEPS):
         for _ in range(dice.choice([0, 1, 1, 2, 4]) if step < BUSY else 0):
-            leader.admit(arrival(dice, leader.draft))
+            leader.admit(random_command(dice, leader.draft))
         decided = leader.plan()
         if dice.random() < 0.03:
             leader.forget()

@@ -15,7 +15,7 @@ from swarmpy.plan.liveness import MAX_EXTENDED_TIMEOUT, RESTART_GRACE, begin_ter
 from tests.plan.harness import PlanHarness, make_node, spec
 
 
-class Machine:
+class UnresponsiveNode:
     """A node that stops sending heartbeats."""
 
     def __init__(self) -> None:
@@ -47,21 +47,21 @@ class Machine:
 
 
 def test_answering_host_extends_timeout_with_few_writes() -> None:
-    machine = Machine()
+    machine = UnresponsiveNode()
     assert machine.down_after(lives=60) == MAX_EXTENDED_TIMEOUT / SECOND
     assert machine.answers == 3
 
 
 @given(st.lists(st.floats(0, 12), min_size=1, max_size=4))
 def test_dead_host_is_detected_quickly_despite_earlier_extensions(lives: list[float]) -> None:
-    machine = Machine()
+    machine = UnresponsiveNode()
     for seconds in lives:
         assert min(max(4.5, seconds), 10) <= machine.down_after(seconds) <= seconds + 4.5
 
 
 @pytest.mark.parametrize("state", [NodeState.READY, NodeState.DOWN])
 def test_late_probe_answer_changes_nothing(state: NodeState) -> None:
-    machine = Machine()
+    machine = UnresponsiveNode()
     machine.seen(state)
     before = machine.node
     machine.do(c.ObserveHostAlive(node="node-a"))
@@ -69,13 +69,13 @@ def test_late_probe_answer_changes_nothing(state: NodeState) -> None:
 
 
 def test_no_probe_during_a_longer_grace_period() -> None:
-    machine = Machine()
+    machine = UnresponsiveNode()
     machine.do(c.DaemonStopping(node="node-a"))
     assert (machine.down_after(lives=60), machine.answers) == (RESTART_GRACE / SECOND, 0)
 
 
 def test_new_leader_resets_extensions_and_delays_probes() -> None:
-    machine = Machine()
+    machine = UnresponsiveNode()
     stage = machine.stage
     machine.seen(NodeState.DISCONNECTED)
     stage.now += 4 * SECOND

@@ -11,12 +11,12 @@ from swarmpy.state.snapshot import ClusterState
 from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 
-def three(**options):
+def three_node_harness(**options):
     return PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"), **options)
 
 
 def test_one_pass_takes_a_fresh_service_to_assigned_tasks():
-    stage = three()
+    stage = three_node_harness()
     key = stage.create(spec("web", 3))
     assert [(task.slot, task.status.state) for task in stage.tasks(key)] == [
         (slot, TaskState.ASSIGNED) for slot in (1, 2, 3)
@@ -27,7 +27,7 @@ def test_one_pass_takes_a_fresh_service_to_assigned_tasks():
 
 
 def test_a_failed_task_is_replaced_after_the_delay_in_the_same_slot():
-    stage = three()
+    stage = three_node_harness()
     key = stage.create(spec("web", 1))
     stage.run_agents()
     [old] = stage.running(key)
@@ -46,7 +46,7 @@ def test_a_failed_task_is_replaced_after_the_delay_in_the_same_slot():
 
 
 def test_unresponsive_node_is_down_after_timeout_and_tasks_move_immediately():
-    stage = three()
+    stage = three_node_harness()
     key = stage.create(spec("web", 3))
     stage.run_agents()
     stage.set_node("w1", state=NodeState.DISCONNECTED)
@@ -61,7 +61,7 @@ def test_unresponsive_node_is_down_after_timeout_and_tasks_move_immediately():
 
 
 def test_object_created_and_deleted_in_one_plan_is_dropped():
-    stage = three()
+    stage = three_node_harness()
     key = stage.create(spec("web", 1))
     [task] = stage.tasks(key)
     made = Put(task, "made")

@@ -32,19 +32,19 @@ CASES = (
     "tests/uml/test_encryption.py",
     "tests/uml/sctp_cases.py",
 )
-BROUGHT = ("swarmpy", "tests", "deploy", "README.md", "pyproject.toml", "requirements.lock")
-PATIENCE = 10
+COPIED_PATHS = ("swarmpy", "tests", "deploy", "README.md", "pyproject.toml", "requirements.lock")
+TIMEOUT_SCALE = 10
 """Timeout multiplier. Emulation is about ten times slower."""
 _COMPILED = ".cpython-311.pyc"
 _DEADLINE = 5400.0
-_FIGURES = "/root/figures"
+_BENCH_OUTPUT = "/root/figures"
 _BENCH = (
     # The Engine enables forwarding only in its own namespace. New namespaces inherit the host's setting.
     "sysctl -qw net.ipv4.ip_forward=1 && "
     f"{machine.PYTHON} -m tests.bench.beside_swarm --managers 1 --balancer ipvs --rounds 1 --only mesh "
-    f"--only many-services | tee {_FIGURES}"
+    f"--only many-services | tee {_BENCH_OUTPUT}"
 )
-_BEGAN = time.monotonic()
+_STARTED = time.monotonic()
 
 
 def main(argv: list[str]) -> int:
@@ -57,15 +57,15 @@ def main(argv: list[str]) -> int:
         "-k", dest="only", default="", metavar="WORDS", help="run matching cases (pytest's -k)"
     )
     parser.add_argument("--bench", action="store_true", help="benchmark against Docker Swarm")
-    report.flag(parser)
+    report.add_write_option(parser)
     parser.add_argument("--hold", action="store_true", help="boot, print the ssh command, and wait")
     args = parser.parse_args(argv)
     try:
         _install()
-        found = image.ensure(_say)
-        _say("booting (emulated: this takes about a minute)")
+        found = image.ensure(_log)
+        _log("booting (emulated: this takes about a minute)")
         with machine.running(found) as made:
-            _say(f"booted: Linux {made.run('uname', '-r').strip()}")
+            _log(f"booted: Linux {made.run('uname', '-r').strip()}")
             made.bring(image.ROOT, _files())
             if args.hold:
                 return _hold(made)
@@ -83,10 +83,10 @@ def main(argv: list[str]) -> int:
 def _bench(made: machine.Machine, *, write: bool) -> int:
     """Run the benchmark in the VM. With `write`, copy its final report to the performance page."""
     status = made.follow(
-        f"set -o pipefail && cd {machine.PLACE} && export {_settings()} && {_BENCH}", deadline=_DEADLINE
+        f"set -o pipefail && cd {machine.PROJECT_DIR} && export {_settings()} && {_BENCH}", deadline=_DEADLINE
     )
     if write and status == 0:
-        said = made.run("cat", _FIGURES)
+        said = made.run("cat", _BENCH_OUTPUT)
         report.write(report.PERFORMANCE, "tests.qemu --bench", said[said.rindex("Measured on ") :])
     return status
 
@@ -95,13 +95,13 @@ def _interrupt(_signal: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt
 
 
-def _say(line: str) -> None:
-    print(f"[{time.monotonic() - _BEGAN:6.1f}s] {line}", flush=True)
+def _log(line: str) -> None:
+    print(f"[{time.monotonic() - _STARTED:6.1f}s] {line}", flush=True)
 
 
 def _install() -> None:
     if lacks := machine.missing():
-        _say(f"installing missing programs: {' '.join(lacks)}")
+        _log(f"installing missing programs: {' '.join(lacks)}")
         done = subprocess.run([image.ROOT / "tools" / "setup.sh", "qemu"], check=False)
         if done.returncode or machine.missing():
             raise MachineError(f"required programs are missing: {' '.join(machine.missing())}")
@@ -112,7 +112,7 @@ def _files() -> Iterator[str]:
 
     Includes bytecode if the Python versions match, since compiling under emulation takes a minute.
     """
-    for name in BROUGHT:
+    for name in COPIED_PATHS:
         path = image.ROOT / name
         if path.is_dir():
             compileall.compile_dir(path, quiet=2)
@@ -122,25 +122,25 @@ def _files() -> Iterator[str]:
 
 
 def _hold(made: machine.Machine) -> int:
-    _say(f"the project is in {machine.PLACE}; connect with\n  {shlex.join(made.line('')[:-1])}")
+    _log(f"the project is in {machine.PROJECT_DIR}; connect with\n  {shlex.join(made.line('')[:-1])}")
     sys.stdin.read()
     return 0
 
 
 def _settings() -> str:
-    return f"SWARMPY_KERNEL=here SWARMPY_LAB_PATIENCE={PATIENCE} PYTHONPATH={machine.PLACE}"
+    return f"SWARMPY_KERNEL=here SWARMPY_LAB_PATIENCE={TIMEOUT_SCALE} PYTHONPATH={machine.PROJECT_DIR}"
 
 
 def _cases(made: machine.Machine, only: str) -> int:
     words = [machine.PYTHON, "-m", "pytest", "-p", "no:randomly", "-v", "--tb=short", "-rP", "--color=no"]
     words += [
         "-o",
-        f"timeout={300 * PATIENCE}",
+        f"timeout={300 * TIMEOUT_SCALE}",
         "--junitxml=/root/junit.xml",
         *(["-k", only] if only else []),
     ]
     status = made.follow(
-        f"cd {machine.PLACE} && {_settings()} exec {shlex.join([*words, *CASES])}", deadline=_DEADLINE
+        f"cd {machine.PROJECT_DIR} && {_settings()} exec {shlex.join([*words, *CASES])}", deadline=_DEADLINE
     )
     found = made.run("cat", "/root/junit.xml")
     cases = list(ElementTree.fromstring(found).iter("testcase"))

@@ -26,11 +26,11 @@ pytestmark = pytest.mark.timeout(240)
 PORT = 8080
 MEMBERS = ("m1", "w1", "w2")
 UDP, ESP = 17, 50
-BLOCK = """add table inet ill; add chain inet ill in { type filter hook input priority -300; };
+DROP_ESP = """add table inet ill; add chain inet ill in { type filter hook input priority -300; };
 add rule inet ill in meta l4proto esp drop"""
 
 
-class Stock(Cluster):
+class EmulatedCluster(Cluster):
     """Queries the APIs directly, since each CLI call takes seconds under emulation."""
 
     def tasks(self, service: str, *, via: str = "m1", state: str = "Running") -> list[dict[str, str]]:
@@ -69,7 +69,7 @@ class Stock(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Stock]:
+def cluster() -> Iterator[EmulatedCluster]:
     """A cluster with two global services.
 
     `web` runs on all nodes, on network `front` and port 8080. `both` runs on the workers, on `front` and the
@@ -77,7 +77,7 @@ def cluster() -> Iterator[Stock]:
     """
     lab = labs.up("stock", print, managers=1, workers=2, balancer="ipvs")
     try:
-        made = Stock(lab)
+        made = EmulatedCluster(lab)
         # Emulated nodes stall for seconds and must not be marked down.
         made.docker("swarm", "update", "--dispatcher-heartbeat", "60s")
         made.swarmpy("network", "create", "-d", "overlay", "front")
@@ -87,7 +87,7 @@ def cluster() -> Iterator[Stock]:
         made.create("both", *words, "--mode", "global")
         made.wait_running("web", 3, seconds=90)
         made.wait_running("both", 2, seconds=90)
-        wait_until(lambda: "host=" in made.run_in("both", "w1", asks(1)), 30, "the name answers")
+        wait_until(lambda: "host=" in made.run_in("both", "w1", request_loop(1)), 30, "the name answers")
         yield made
     except BaseException:
         for node in MEMBERS:
@@ -97,7 +97,7 @@ def cluster() -> Iterator[Stock]:
         labs.down("stock", print)
 
 
-def asks(count: int, target: str = "http://web/") -> str:
+def request_loop(count: int, target: str = "http://web/") -> str:
     seconds = 5 * timeout_scale()
     return f"for i in $(seq {count}); do timeout {seconds:g} wget -qO- {target} || echo FAILED; done"
 
@@ -106,13 +106,13 @@ def hosts(answers: str) -> list[str]:
     return re.findall(r"host=(\S+)", answers)
 
 
-def test_ipvs_balances_in_client_namespace(cluster: Stock) -> None:
+def test_ipvs_balances_in_client_namespace(cluster: EmulatedCluster) -> None:
     answers = ""
 
     def all_serve_in_turn() -> bool:
         # Retry: peers briefly exclude a node that stalls for a second.
         nonlocal answers
-        answers = cluster.run_in("both", "w1", asks(6))
+        answers = cluster.run_in("both", "w1", request_loop(6))
         found = hosts(answers)
         return sorted(map(found.count, set(found))) == [2, 2, 2]
 
@@ -132,7 +132,7 @@ def test_ipvs_balances_in_client_namespace(cluster: Stock) -> None:
     assert "numgen" not in cluster.beside("both", "w1", "nft", "list", "ruleset")
 
 
-def test_published_port_works_on_every_node_and_preserves_client_ip(cluster: Stock) -> None:
+def test_published_port_works_on_every_node_and_preserves_client_ip(cluster: EmulatedCluster) -> None:
     node_of = cluster.lab.node
     for target, client in (
         *((f"{node_of(name).address}:{PORT}", node_of("c1").address) for name in MEMBERS),
@@ -150,7 +150,7 @@ def test_published_port_works_on_every_node_and_preserves_client_ip(cluster: Sto
         assert set(re.findall(r"client=(\S+)", "".join(answers))) == {client}, answers
 
 
-def test_encrypted_network_carries_only_esp(cluster: Stock) -> None:
+def test_encrypted_network_carries_only_esp(cluster: EmulatedCluster) -> None:
     switch = f"/proc/{nodes.require_running(cluster.lab, cluster.lab.node(SWITCH)).pid}/ns/net"
     tap = Tap(switch, "w1", b"version=1")
     seen = {}
@@ -159,7 +159,7 @@ def test_encrypted_network_carries_only_esp(cluster: Stock) -> None:
         network = "front" if service == "web" else "sealed"
         target = f"http://{task_address(cluster, service, network, 'w2')}/"
         tap.take()
-        answers = cluster.run_in("both", "w1", asks(4, target))
+        answers = cluster.run_in("both", "w1", request_loop(4, target))
         seen[service] = tap.take()
         print(service, target, seen[service])
         assert len(hosts(answers)) == 4, answers
@@ -170,7 +170,7 @@ def test_encrypted_network_carries_only_esp(cluster: Stock) -> None:
     assert not {4789, 4790} & set(seen["both"]["ports"])
 
 
-def task_address(cluster: Stock, service: str, network: str, node: str) -> str:
+def task_address(cluster: EmulatedCluster, service: str, network: str, node: str) -> str:
     """Return the address on `network` of the service's task on `node`."""
     task = next(task for task in cluster.tasks(service) if task["Node"] == node)
     [whole] = [item for item in cluster.ask("m1", "/tasks") if item["ID"] == task["ID"]]
@@ -178,7 +178,7 @@ def task_address(cluster: Stock, service: str, network: str, node: str) -> str:
     return str(held["Addresses"][0]).partition("/")[0]
 
 
-def test_switching_balancer_fails_no_request(cluster: Stock) -> None:
+def test_switching_balancer_fails_no_request(cluster: EmulatedCluster) -> None:
     before = cluster.containers("both", "w1")
 
     def switched(balancer: str, sign: str) -> None:
@@ -196,11 +196,13 @@ def test_switching_balancer_fails_no_request(cluster: Stock) -> None:
     found = re.findall(r"Address[^:]*: (10\.\d+\.\d+\.\d+)", cluster.run_in("both", "w1", "nslookup web"))
     assert found
     target = f"http://{found[-1]}/"
-    cluster.run_in("both", "w1", f"({asks(100000, target)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking")
+    cluster.run_in(
+        "both", "w1", f"({request_loop(100000, target)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking"
+    )
 
     def all_serve() -> bool:
         # Retry: peers briefly exclude a node that stalls for a second.
-        return len(set(hosts(cluster.run_in("both", "w1", asks(6, target))))) == 3
+        return len(set(hosts(cluster.run_in("both", "w1", request_loop(6, target))))) == 3
 
     switched("nftables", "numgen")
     wait_until(all_serve, 30, "nftables balances over all three")
@@ -214,9 +216,9 @@ def test_switching_balancer_fails_no_request(cluster: Stock) -> None:
     assert "FAILED" not in answers, answers
 
 
-def test_rolling_update_fails_no_external_or_internal_request(cluster: Stock) -> None:
+def test_rolling_update_fails_no_external_or_internal_request(cluster: EmulatedCluster) -> None:
     targets = [f"{cluster.lab.node(name).address}:{PORT}" for name in MEMBERS]
-    cluster.run_in("both", "w1", f"({asks(100000)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking")
+    cluster.run_in("both", "w1", f"({request_loop(100000)}) > /tmp/answers 2>&1 & echo $! > /tmp/asking")
     with traffic(cluster, *targets) as load:
         cluster.swarmpy("service", "update", "-d", "--image", WEB_2, "web")
 
@@ -238,7 +240,7 @@ def test_rolling_update_fails_no_external_or_internal_request(cluster: Stock) ->
     assert "FAILED" not in answers, answers
 
 
-def test_net_doctor_finds_no_problems(cluster: Stock) -> None:
+def test_net_doctor_finds_no_problems(cluster: EmulatedCluster) -> None:
     said: list[str] = []
 
     def well() -> bool:
@@ -250,8 +252,8 @@ def test_net_doctor_finds_no_problems(cluster: Stock) -> None:
     print(said[-1])
 
 
-def test_net_doctor_names_node_unreachable_on_encrypted_network(cluster: Stock) -> None:
-    cluster.exec_on("w2", "nft", BLOCK)
+def test_net_doctor_names_node_unreachable_on_encrypted_network(cluster: EmulatedCluster) -> None:
+    cluster.exec_on("w2", "nft", DROP_ESP)
     try:
         done = cluster.swarmpy("net", "doctor", "sealed", "--format", "json", check=False)
         print(done.stdout)
@@ -263,7 +265,7 @@ def test_net_doctor_names_node_unreachable_on_encrypted_network(cluster: Stock) 
         cluster.exec_on("w2", "nft", "delete", "table", "inet", "ill")
 
 
-def test_daemons_logged_no_traceback(cluster: Stock) -> None:
+def test_daemons_logged_no_traceback(cluster: EmulatedCluster) -> None:
     for name in MEMBERS:
         log = nodes.log_path(cluster.lab, cluster.lab.node(name), "daemon").read_text()
         print(name, log)

@@ -28,12 +28,12 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 ADDRESS = "10.0.2.15"
 HEARTBEAT = "60s"
 """Emulated nodes stall for seconds and must not be marked down."""
-OUTSIDE, DOOR = "10.77.0.2", "10.77.0.1"
+CLIENT_ADDRESS, HOST_ADDRESS = "10.77.0.2", "10.77.0.1"
 PORT = 8080
 ENGINE, DAEMON = Path("/run/docker.sock"), Path("/run/swarmpy/swarmpy.sock")
 NETNS = Path("/run/netns")
 UNITS = Path("/etc/systemd/system")
-ASK = """
+HTTP_GET_SCRIPT = """
 import socket, sys
 s = socket.create_connection((sys.argv[1], int(sys.argv[2])), float(sys.argv[3]))
 s.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
@@ -70,7 +70,7 @@ def running(service: str) -> dict[str, str]:
     return {item["Id"]: engine(f"/containers/{item['Id']}/json")["State"]["StartedAt"] for item in found}
 
 
-def knows(before: dict[str, str]) -> bool:
+def containers_unchanged(before: dict[str, str]) -> bool:
     """Return whether the Engine responds and the containers in `before` are running unchanged."""
     try:
         return running("web") == before
@@ -78,15 +78,15 @@ def knows(before: dict[str, str]) -> bool:
         return False
 
 
-def process(service: str) -> str:
+def container_pid(service: str) -> str:
     """Return the PID of one of the service's containers."""
     return str(engine(f"/containers/{min(running(service))}/json")["State"]["Pid"])
 
 
 def get() -> str:
     """Send one external request and return the response, or "" on failure."""
-    words = ["ip", "netns", "exec", "outside", "/opt/venv/bin/python", "-c", ASK]
-    return run(*words, DOOR, str(PORT), str(5 * timeout_scale()), check=False)
+    words = ["ip", "netns", "exec", "outside", "/opt/venv/bin/python", "-c", HTTP_GET_SCRIPT]
+    return run(*words, HOST_ADDRESS, str(PORT), str(5 * timeout_scale()), check=False)
 
 
 @contextmanager
@@ -102,7 +102,7 @@ def requests() -> Iterator[dict[str, Any]]:
         "--rate",
         str(40 / timeout_scale()),
     ]
-    words += ["--timeout", str(5 * timeout_scale()), f"{DOOR}:{PORT}"]
+    words += ["--timeout", str(5 * timeout_scale()), f"{HOST_ADDRESS}:{PORT}"]
     pipe = subprocess.PIPE
     process = subprocess.Popen(words, stdin=pipe, stdout=pipe, text=True)
     assert process.stdout is not None
@@ -126,7 +126,7 @@ def pid(unit: str) -> str:
     return run("systemctl", "show", "-P", "MainPID", unit).strip()
 
 
-def answers() -> bool:
+def is_ready_leader() -> bool:
     """Return whether the daemon reports its node as Ready and the leader."""
     try:
         status, body = engine_client.request(DAEMON, "GET", "/nodes")
@@ -143,9 +143,9 @@ def outside() -> Iterator[None]:
     """A network namespace that acts as an external client."""
     run("ip", "netns", "add", "outside")
     run("ip", "link", "add", "door", "type", "veth", "peer", "name", "eth0", "netns", "outside")
-    run("ip", "addr", "add", f"{DOOR}/24", "dev", "door")
+    run("ip", "addr", "add", f"{HOST_ADDRESS}/24", "dev", "door")
     run("ip", "link", "set", "door", "up")
-    run("ip", "-n", "outside", "addr", "add", f"{OUTSIDE}/24", "dev", "eth0")
+    run("ip", "-n", "outside", "addr", "add", f"{CLIENT_ADDRESS}/24", "dev", "eth0")
     run("ip", "-n", "outside", "link", "set", "eth0", "up")
     yield
     run("ip", "netns", "del", "outside")
@@ -170,7 +170,7 @@ def units() -> Iterator[None]:
     run("systemctl", "stop", "docker.socket", "docker")
 
 
-def balance_with(balancer: str) -> None:
+def set_balancer(balancer: str) -> None:
     directory = UNITS / "swarmpy.service.d"
     directory.mkdir(exist_ok=True)
     (directory / "balancer.conf").write_text(DROP_IN.format(balancer=balancer))
@@ -196,11 +196,11 @@ def test_engine_unit_starts_with_systemd_cgroup_driver() -> None:
 
 
 def test_daemon_unit_starts_and_initializes_cluster() -> None:
-    balance_with("ipvs")
+    set_balancer("ipvs")
     run("systemctl", "start", "swarmpy")
     wait_until(DAEMON.exists, 30, "the daemon's socket is there")
     run("swarmpy", "init", "--advertise-addr", ADDRESS, "--dispatcher-heartbeat", HEARTBEAT)
-    wait_until(answers, 30, "the node is Ready")
+    wait_until(is_ready_leader, 30, "the node is Ready")
     print(run("journalctl", "-u", "swarmpy", "-o", "cat", "--no-pager"))
 
 
@@ -214,20 +214,20 @@ def test_service_is_published_and_reaches_itself_through_ipvs() -> None:
     for _ in range(4):
         answer = get()
         hosts.add(answer.split("host=")[1].split()[0])
-        assert f"client={OUTSIDE}" in answer
+        assert f"client={CLIENT_ADDRESS}" in answer
     assert len(hosts) == 2
-    wait_until(lambda: "host=" in called(), 30, "the name answers inside")
-    table = beside("ipvsadm", "-Ln")
+    wait_until(lambda: "host=" in internal_get(), 30, "the name answers inside")
+    table = run_in_container_netns("ipvsadm", "-Ln")
     print(table)
     assert re.search(r"^FWM +\d+ rr$", table, re.MULTILINE), table
 
 
-def beside(*words: str) -> str:
+def run_in_container_netns(*words: str) -> str:
     """Run a host program in the network namespace of a `web` container and return its stdout."""
-    return run("nsenter", "-t", process("web"), "-n", *words)
+    return run("nsenter", "-t", container_pid("web"), "-n", *words)
 
 
-def called() -> str:
+def internal_get() -> str:
     """Send one request from inside the overlay network."""
     words = ["timeout", str(int(5 * timeout_scale())), "wget", "-qO-", "http://web/"]
     return run("docker", "exec", min(running("web")), *words, check=False)
@@ -237,8 +237,8 @@ def test_daemon_restart_disrupts_no_container_or_request() -> None:
     before, old, names = running("web"), pid("swarmpy"), sorted(NETNS.iterdir())
     with requests():
         run("systemctl", "restart", "swarmpy")
-        wait_until(answers, 60, "the node is Ready again")
-        wait_until(called, 60, "the name answers inside")
+        wait_until(is_ready_leader, 60, "the node is Ready again")
+        wait_until(internal_get, 60, "the name answers inside")
     assert pid("swarmpy") != old
     assert running("web") == before
     assert sorted(NETNS.iterdir()) == names
@@ -250,21 +250,21 @@ def test_killed_daemon_is_restarted_by_systemd_without_disruption() -> None:
     with requests():
         run("kill", "-9", old)
         wait_until(lambda: active("swarmpy") and pid("swarmpy") not in ("0", old), 30, "systemd starts it")
-        wait_until(answers, 60, "the node is Ready again")
+        wait_until(is_ready_leader, 60, "the node is Ready again")
     assert running("web") == before
-    assert called()
+    assert internal_get()
 
 
 def test_engine_restart_and_stop_disrupt_no_container_or_request() -> None:
     before = running("web")
     with requests():
         run("systemctl", "restart", "docker")
-        wait_until(lambda: knows(before), 60, "the Engine knows its containers")
+        wait_until(lambda: containers_unchanged(before), 60, "the Engine knows its containers")
         run("systemctl", "stop", "docker.socket", "docker")
         assert not active("docker")
-        wait_until(answers, 60, "the daemon goes on")
+        wait_until(is_ready_leader, 60, "the daemon goes on")
         run("systemctl", "start", "docker")
-    wait_until(lambda: answers() and knows(before), 60, "all as before")
+    wait_until(lambda: is_ready_leader() and containers_unchanged(before), 60, "all as before")
     run("swarmpy", "service", "scale", "-d", "web=3")
     wait_until(lambda: len(running("web")) == 3, 60, "one more runs")
     assert before.items() <= running("web").items()
@@ -272,11 +272,13 @@ def test_engine_restart_and_stop_disrupt_no_container_or_request() -> None:
 
 def test_switching_unit_to_nftables_fails_no_request() -> None:
     before = running("web")
-    balance_with("nftables")
+    set_balancer("nftables")
     with requests():
         run("systemctl", "restart", "swarmpy")
-        wait_until(lambda: "numgen" in beside("nft", "list", "ruleset"), 60, "nftables balances")
-    assert called()
+        wait_until(
+            lambda: "numgen" in run_in_container_netns("nft", "list", "ruleset"), 60, "nftables balances"
+        )
+    assert internal_get()
     assert running("web") == before
 
 

@@ -61,7 +61,7 @@ def ensure(tell: Callable[[str], None]) -> Image:
     wanted = cache() / _digest()
     if not wanted.is_dir():
         tell(f"no disk in {cache()}: building one, which takes a few minutes")
-        _make(wanted, tell)
+        _build(wanted, tell)
     return Image(wanted)
 
 
@@ -72,7 +72,7 @@ def _digest() -> str:
     return whole.hexdigest()[:16]
 
 
-def _make(wanted: Path, tell: Callable[[str], None]) -> None:
+def _build(wanted: Path, tell: Callable[[str], None]) -> None:
     if os.geteuid() != 0:
         raise MachineError("building the VM's disk needs root (debootstrap); run the same command with sudo")
     if sys.version_info[:2] != _PYTHON:

@@ -20,20 +20,20 @@ from pathlib import Path
 from tests.qemu.errors import MachineError
 from tests.qemu.image import Image
 
-PLACE = "/srv/swarmpy"
+PROJECT_DIR = "/srv/swarmpy"
 """The project's path in the VM."""
 PYTHON = "/opt/venv/bin/python"
 _EMULATOR = "qemu-system-x86_64"
 _NEEDED = (_EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT_SECONDS = 300.0
-_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off apparmor=0"
+_KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off apparmor=0"
 # Under emulation, reading any clock but the TSC stops all CPUs, and RCU grace periods take seconds.
 # Translated code is reused only at the same address.
-_ARGUMENTS += " tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
+_KERNEL_ARGUMENTS += " tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
 
 
-_KIND = ("nice", "-n", "10", "setpriv", "--pdeathsig", "KILL")
+_WRAPPER = ("nice", "-n", "10", "setpriv", "--pdeathsig", "KILL")
 """Run at low priority, and kill the VM when its parent dies, even by SIGKILL."""
 
 
@@ -88,7 +88,9 @@ class Machine:
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         )  # fmt: skip
         assert pack.stdin is not None
-        unpack = subprocess.Popen(self.line(f"mkdir -p {PLACE} && tar -C {PLACE} -xf -"), stdin=pack.stdout)
+        unpack = subprocess.Popen(
+            self.line(f"mkdir -p {PROJECT_DIR} && tar -C {PROJECT_DIR} -xf -"), stdin=pack.stdout
+        )
         pack.stdin.write("\0".join(names).encode())
         pack.stdin.close()
         if unpack.wait(300) or pack.wait(10):
@@ -124,7 +126,7 @@ def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterato
         console, port = Path(place) / "console", _free_port()
         with (Path(place) / "words").open("w+b") as words:
             process = subprocess.Popen(
-                [*_KIND, *_command(image, console, port, processors, memory)],
+                [*_WRAPPER, *_command(image, console, port, processors, memory)],
                 stdin=subprocess.DEVNULL, stdout=words, stderr=words, start_new_session=True,
                 env={"PATH": _PATH, "TMPDIR": place},
             )  # fmt: skip
@@ -138,14 +140,14 @@ def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterato
                 said = words.read().decode(errors="replace").strip()
                 raise MachineError(f"{error}\n{said}".rstrip()) from None
             finally:
-                _end(process)
+                _kill(process)
 
 
 def _command(image: Image, console: Path, port: int, processors: int, memory: int) -> Sequence[str]:
     return [
         _EMULATOR, "-accel", "tcg,thread=multi", "-cpu", "max,la57=off", "-smp", str(processors), "-m", str(memory),
         "-nodefaults", "-display", "none", "-no-reboot",
-        "-kernel", str(image.kernel), "-initrd", str(image.initrd), "-append", _ARGUMENTS,
+        "-kernel", str(image.kernel), "-initrd", str(image.initrd), "-append", _KERNEL_ARGUMENTS,
         "-drive", f"file={image.disk},if=virtio,format=raw,snapshot=on,cache=unsafe",
         "-netdev", f"user,id=net,restrict=on,hostfwd=tcp:127.0.0.1:{port}-:22",
         "-device", "virtio-net-pci,netdev=net", "-device", "virtio-rng-pci", "-serial", f"file:{console}",
@@ -158,7 +160,7 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _kill(process: subprocess.Popen[bytes]) -> None:
     """Kill the VM, discarding its state."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)

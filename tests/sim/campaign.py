@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from tests.report import RELIABILITY, Report, flag
+from tests.report import RELIABILITY, Report, add_write_option
 
 BATCH_SIZE = 50
 """Number of seeds per child process."""
@@ -130,7 +130,7 @@ def main() -> int:
         "--seeds", default="1000..20999", metavar="A..B", help="seeds A to B inclusive (default: %(default)s)"
     )
     parser.add_argument("--minutes", type=float, default=24 * 60.0, help="start no new batch after this time")
-    flag(parser)
+    add_write_option(parser)
     args = parser.parse_args()
     first, last = map(int, args.seeds.split(".."))
     before = ROW.findall(RELIABILITY.read_text())

@@ -57,23 +57,25 @@ ended = [task(f"t{n}", TaskState.FAILED, desired=TaskState.SHUTDOWN) for n in ra
 
 NET = Network(id="x", name="front", vni=4097, subnets=(Subnet(subnet="10.0.1.0/24", gateway="10.0.1.1"),))
 ATTACHABLE = with_(NET, spec='{"Attachable":true}')
-GUEST = StandaloneContainer(
+STANDALONE_CONTAINER = StandaloneContainer(
     id="g", node_id="n", networks=(Attachment(network_id="x", addresses=("10.0.1.5/24",)),)
 )
 PORT = Port(target_port=80, published_port=8080)
 
 
-def placed(key, address, **fields):
+def attached_task(key, address, **fields):
     place = Attachment(network_id="x", addresses=(address,))
     return task(key, slot=int(key[1:]), networks=(place,), **fields)
 
 
-BAD = [
+BAD_STATES = [
     (
         "addresses-unique",
-        cluster_state(SERVICE, NODE, NET, placed("t1", "10.0.1.5/24"), placed("t2", "10.0.1.5/24")),
+        cluster_state(
+            SERVICE, NODE, NET, attached_task("t1", "10.0.1.5/24"), attached_task("t2", "10.0.1.5/24")
+        ),
     ),
-    ("addresses-inside", cluster_state(SERVICE, NODE, NET, placed("t1", "10.0.2.5/24"))),
+    ("addresses-inside", cluster_state(SERVICE, NODE, NET, attached_task("t1", "10.0.2.5/24"))),
     ("subnets-disjoint", cluster_state(NET, with_(NET, id="y", name="back", vni=4098))),
     ("network-ids-unique", cluster_state(NET, with_(NET, id="y", name="back", subnets=()))),
     (
@@ -81,20 +83,27 @@ BAD = [
         cluster_state(with_(SERVICE, ports=(PORT,)), with_(SERVICE, id="r", name="db", ports=(PORT,))),
     ),
     ("indexes", without_index(cluster_state(SERVICE, task()), "task", "node")),
-    ("indexes", without_index(cluster_state(ATTACHABLE, GUEST), "guest", "network")),
-    ("indexes", without_index(cluster_state(ATTACHABLE, GUEST), "guest", "node")),
-    ("addresses-unique", cluster_state(SERVICE, NODE, ATTACHABLE, GUEST, placed("t1", "10.0.1.5/24"))),
+    ("indexes", without_index(cluster_state(ATTACHABLE, STANDALONE_CONTAINER), "guest", "network")),
+    ("indexes", without_index(cluster_state(ATTACHABLE, STANDALONE_CONTAINER), "guest", "node")),
+    (
+        "addresses-unique",
+        cluster_state(SERVICE, NODE, ATTACHABLE, STANDALONE_CONTAINER, attached_task("t1", "10.0.1.5/24")),
+    ),
     (
         "addresses-inside",
         cluster_state(
-            ATTACHABLE, with_(GUEST, networks=(Attachment(network_id="x", addresses=("10.0.2.5/24",)),))
+            ATTACHABLE,
+            with_(STANDALONE_CONTAINER, networks=(Attachment(network_id="x", addresses=("10.0.2.5/24",)),)),
         ),
     ),
-    ("guests-settled", cluster_state(NET, GUEST)),
-    ("guests-settled", cluster_state(GUEST)),
-    ("guests-settled", cluster_state(ATTACHABLE, with_(GUEST, networks=()))),
-    ("guests-settled", cluster_state(ATTACHABLE, with_(GUEST, networks=(Attachment(network_id="x"),)))),
-    ("guests-settled", cluster_state(SERVICE, NODE, ATTACHABLE, with_(GUEST, id="t"), task())),
+    ("guests-settled", cluster_state(NET, STANDALONE_CONTAINER)),
+    ("guests-settled", cluster_state(STANDALONE_CONTAINER)),
+    ("guests-settled", cluster_state(ATTACHABLE, with_(STANDALONE_CONTAINER, networks=()))),
+    (
+        "guests-settled",
+        cluster_state(ATTACHABLE, with_(STANDALONE_CONTAINER, networks=(Attachment(network_id="x"),))),
+    ),
+    ("guests-settled", cluster_state(SERVICE, NODE, ATTACHABLE, with_(STANDALONE_CONTAINER, id="t"), task())),
     ("names-unique", cluster_state(SERVICE, with_(SERVICE, id="r", name="WEB"))),
     ("versions-bounded", replace(cluster_state(SERVICE), version=-5)),
     ("specs-readable", cluster_state(with_(SERVICE, spec='{"Name":7}'))),
@@ -106,7 +115,7 @@ BAD = [
 ]
 
 
-@pytest.mark.parametrize(("name", "bad"), BAD, ids=[name for name, _ in BAD])
+@pytest.mark.parametrize(("name", "bad"), BAD_STATES, ids=[name for name, _ in BAD_STATES])
 def test_state_invariant_detects_violation(name, bad):
     found = {violation.name for violation in check(bad)}
     assert name in found
@@ -116,7 +125,7 @@ START = cluster_state(SERVICE, NODE, task())
 FRESH = cluster_state(
     SERVICE, NODE, task(state=TaskState.NEW, node_id="", desired=TaskState.READY, not_before=99)
 )
-STEPS = [
+BAD_TRANSITIONS = [
     ("time-forward", START, replace(START, at=1)),
     ("state-monotone", START, cluster_state(task(state=TaskState.STARTING), base=START)),
     ("desired-monotone", START, cluster_state(task(desired=TaskState.READY), base=START)),
@@ -128,18 +137,23 @@ STEPS = [
         with_(NODE, status=NodeStatus(state=NodeState.DISCONNECTED)),
         task(state=TaskState.ASSIGNED, not_before=99), base=FRESH)),
     ("delay-obeyed", FRESH, cluster_state(task(state=TaskState.ASSIGNED, not_before=99), base=FRESH)),
-    ("places-fixed", cluster_state(NET, placed("t1", "10.0.1.5/24")), cluster_state(NET, placed("t1", "10.0.1.6/24"))),
+    ("places-fixed", cluster_state(NET, attached_task("t1", "10.0.1.5/24")), cluster_state(NET, attached_task("t1", "10.0.1.6/24"))),
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("name", "old", "new"), STEPS)
+@pytest.mark.parametrize(("name", "old", "new"), BAD_TRANSITIONS)
 def test_transition_invariant_detects_violation(name, old, new):
     assert name in {violation.name for violation in check_transition(old, new)}
 
 
 def test_all_invariants_are_covered_and_valid_states_pass():
-    assert {name for name, _, _ in INVARIANTS} == {name for name, _ in BAD}
-    assert {name for name, _, _ in TRANSITION_INVARIANTS} == {name for name, _, _ in STEPS}
-    assert check(ClusterState()) == check(START) == check(cluster_state(NODE, ATTACHABLE, GUEST)) == []
+    assert {name for name, _, _ in INVARIANTS} == {name for name, _ in BAD_STATES}
+    assert {name for name, _, _ in TRANSITION_INVARIANTS} == {name for name, _, _ in BAD_TRANSITIONS}
+    assert (
+        check(ClusterState())
+        == check(START)
+        == check(cluster_state(NODE, ATTACHABLE, STANDALONE_CONTAINER))
+        == []
+    )
     assert check_transition(ClusterState(), START) == []
     assert check_transition(START, START.with_changes([Delete("task", "t")], 2, 11)) == []

@@ -14,7 +14,7 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
 KEYS = st.sampled_from([f"k{number}" for number in range(40)])
-MOVES = st.lists(
+EDITS = st.lists(
     st.tuples(st.sampled_from(["set", "set", "pop", "read"]), KEYS, st.integers(0, 9)), max_size=8
 )
 
@@ -29,7 +29,7 @@ def small_ones_are_large():
 
 
 @settings(max_examples=400, deadline=None)
-@given(st.dictionaries(KEYS, st.integers(0, 9), max_size=40), st.lists(MOVES, max_size=10))
+@given(st.dictionaries(KEYS, st.integers(0, 9), max_size=40), st.lists(EDITS, max_size=10))
 def test_map_matches_dict_and_old_versions_are_unchanged(first, edits):
     shared, plain, history = dict(first), dict(first), []
     for moves in edits:

@@ -22,8 +22,8 @@ from swarmpy.model.objects import NodeDescription, PortStatus, Resource, TaskSta
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import SnapshotChunk
 
-KEPT = Path(__file__).with_name("kept.txt")
-SAID = {NodeDescription, TaskStatus, PortStatus, Resource}
+STORED_FIELDS_FILE = Path(__file__).with_name("kept.txt")
+NODE_REPORTED = {NodeDescription, TaskStatus, PortStatus, Resource}
 """Structs that nodes report again to each new leader, so a dropped field is restored."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")
 
@@ -49,7 +49,7 @@ def types(*roots: type) -> list[type]:
     return sorted(found, key=lambda item: item.__name__)
 
 
-def spelled(annotation: Any) -> str:
+def format_annotation(annotation: Any) -> str:
     """Format an annotation as in source code. Those of `SnapshotChunk` are generated."""
     return re.sub(
         r"(?:\w+\.)+(?=\w)", "", annotation.__name__ if type(annotation) is type else str(annotation)
@@ -67,7 +67,7 @@ def lines(kind: type) -> Iterator[str]:
         for name, word in vars(base).get("__annotations__", {}).items()
     }
     for field in msgspec.structs.fields(kind):
-        line = f"{kind.__name__}.{field.encode_name}: {spelled(words[field.name])}"
+        line = f"{kind.__name__}.{field.encode_name}: {format_annotation(words[field.name])}"
         if field.default_factory is not msgspec.NODEFAULT:
             line += f" = {field.default_factory()!r}"
         elif isinstance(field.default, msgspec.Struct):
@@ -81,10 +81,12 @@ def lines(kind: type) -> Iterator[str]:
 
 def test_stored_fields_stay_compatible() -> None:
     now = [line for kind in types(Batch, SnapshotChunk) for line in lines(kind)]
-    first, *later = KEPT.read_text().split("# ")[1:]
+    first, *later = STORED_FIELDS_FILE.read_text().split("# ")[1:]
     before = [line for section in (first, *later) for line in section.splitlines()[1:] if line]
     assert set(before) - set(now) == set(), "stored fields must not be removed or changed"
-    assert set(now) - set(before) == set(), f"these are new: add them to the last section of {KEPT.name}"
+    assert set(now) - set(before) == set(), (
+        f"these are new: add them to the last section of {STORED_FIELDS_FILE.name}"
+    )
     known = {line.partition(".")[0] for line in first.splitlines()}
     for section in later:
         added = [line for line in section.splitlines()[1:] if ": " in line]
@@ -98,6 +100,6 @@ def test_stored_fields_stay_compatible() -> None:
 def test_manager_owned_structs_are_strict() -> None:
     structs = {item for item in types(Batch, SnapshotChunk) if issubclass(item, msgspec.Struct)}
     loose = {struct for struct in structs if not struct.__struct_config__.forbid_unknown_fields}
-    assert loose == SAID
-    assert {item for item in structs - SAID if not item.__struct_config__.omit_defaults} == set()
+    assert loose == NODE_REPORTED
+    assert {item for item in structs - NODE_REPORTED if not item.__struct_config__.omit_defaults} == set()
     assert StrictStruct not in structs

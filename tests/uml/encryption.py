@@ -25,19 +25,19 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.lab.processes import timeout_scale
 from swarmpy.ports import IpsecKey, IpsecTable, Link, Neighbor
-from tests.contracts.crash_points import die_everywhere
+from tests.contracts.crash_points import crash_at_every_step
 from tests.contracts.netlab import Lab, ip
 from tests.contracts.spoofer import process, send
 from tests.contracts.tap import Tap
 
-PLAIN, SEALED = 4789, 4790
-SECRET, OPEN = 5000, 5001
+PLAIN_PORT, ENCRYPTED_PORT = 4789, 4790
+ENCRYPTED_VNI, PLAIN_VNI = 5000, 5001
 """VXLAN IDs."""
 MTU = 1500 - 50 - 34
 CANARY = b"canary-that-nobody-may-see"
 NODES = ("10.99.0.1", "10.99.0.2")
-STRANGER = "10.99.0.66"
-INSIDE = {SECRET: ("10.8.0.1", "10.8.0.2"), OPEN: ("10.9.0.1", "10.9.0.2")}
+NON_MEMBER = "10.99.0.66"
+INSIDE = {ENCRYPTED_VNI: ("10.8.0.1", "10.8.0.2"), PLAIN_VNI: ("10.9.0.1", "10.9.0.2")}
 
 
 class Node:
@@ -52,7 +52,7 @@ class Node:
         return f"02:00:00:00:{vni & 255:02x}:{number + 1:02x}"
 
     async def weave(self) -> None:
-        for vni, port in ((SECRET, SEALED), (OPEN, PLAIN)):
+        for vni, port in ((ENCRYPTED_VNI, ENCRYPTED_PORT), (PLAIN_VNI, PLAIN_PORT)):
             await self.overlay.ensure(Link(
                 network_id=f"net{vni}", vni=vni, mtu=MTU, local=self.address, port=port,
                 gateways=(f"{INSIDE[vni][self.number]}/24",), bridge_mac=self.mac(vni, self.number),
@@ -67,7 +67,7 @@ class Node:
 
     def table(self, *numbers: int, sending: int = 0) -> IpsecTable:
         secrets = tuple(IpsecKey(number, bytes([number]) * 32) for number in numbers)
-        return IpsecTable(self.address, SEALED, (self.peer,), sending, secrets)
+        return IpsecTable(self.address, ENCRYPTED_PORT, (self.peer,), sending, secrets)
 
 
 def udp(space: str, address: str, port: int = 7000) -> socket.socket:
@@ -95,7 +95,7 @@ class Echo(threading.Thread):
                 self.socket.sendto(data, peer)
 
 
-def asked(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
+def echoes_back(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
     """Return whether the other node's echo server responds."""
     with udp(node.room(vni), INSIDE[vni][node.number]) as made:
         made.setsockopt(socket.IPPROTO_IP, 10, 2)  # never fragment
@@ -109,16 +109,19 @@ def asked(node: Node, vni: int, data: bytes = CANARY, wait: float = 5) -> bool:
 
 def frame(node: Node, word: bytes) -> bytes:
     """Build a VXLAN packet for the node's echo server that appears to come from the other node."""
-    source, target = (socket.inet_aton(INSIDE[SECRET][item]) for item in (1 - node.number, node.number))
+    source, target = (
+        socket.inet_aton(INSIDE[ENCRYPTED_VNI][item]) for item in (1 - node.number, node.number)
+    )
     datagram = struct.pack("!HHHH", 7000, 7001, 8 + len(word), 0) + word
     head = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(datagram), 1, 0, 64, 17, 0, source, target)
     total = sum(struct.unpack("!10H", head))
     total = (total & 0xFFFF) + (total >> 16)
     head = head[:10] + struct.pack("!H", 0xFFFF - ((total & 0xFFFF) + (total >> 16))) + head[12:]
     macs = b"".join(
-        bytes.fromhex(node.mac(SECRET, item).replace(":", "")) for item in (node.number, 1 - node.number)
+        bytes.fromhex(node.mac(ENCRYPTED_VNI, item).replace(":", ""))
+        for item in (node.number, 1 - node.number)
     )
-    return struct.pack("!II", 0x08000000, SECRET << 8) + macs + b"\x08\x00" + head + datagram
+    return struct.pack("!II", 0x08000000, ENCRYPTED_VNI << 8) + macs + b"\x08\x00" + head + datagram
 
 
 def raw_esp(space: str, target: str, source: str, payload: bytes) -> None:
@@ -146,13 +149,13 @@ class Stream(threading.Thread):
 
     def __init__(self, node: Node) -> None:
         super().__init__(daemon=True)
-        self.socket, self.node = udp(node.room(SECRET), INSIDE[SECRET][node.number], 7002), node
+        self.socket, self.node = udp(node.room(ENCRYPTED_VNI), INSIDE[ENCRYPTED_VNI][node.number], 7002), node
         self.sent, self.back = 0, 0
         self.ending = threading.Event()
         self.start()
 
     def run(self) -> None:
-        target = (INSIDE[SECRET][1 - self.node.number], 7001)
+        target = (INSIDE[ENCRYPTED_VNI][1 - self.node.number], 7001)
         while not self.ending.is_set():
             self.socket.sendto(struct.pack("!I", self.sent) + CANARY, target)
             self.sent += 1
@@ -187,15 +190,15 @@ async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: T
     """Send unauthorized packets to the first node, and record which ones reach its echo server."""
     echo.heard.clear()
     before = statistics(one.space)
-    run_in_netns(unauthenticated, send, one.address, SEALED, frame(one, b"stranger"))
-    run_in_netns(unauthenticated, send, one.address, SEALED, frame(one, b"posing"), two.address)
-    run_in_netns(unauthenticated, send, one.address, PLAIN, frame(one, b"other port"))
+    run_in_netns(unauthenticated, send, one.address, ENCRYPTED_PORT, frame(one, b"stranger"))
+    run_in_netns(unauthenticated, send, one.address, ENCRYPTED_PORT, frame(one, b"posing"), two.address)
+    run_in_netns(unauthenticated, send, one.address, PLAIN_PORT, frame(one, b"other port"))
     spi = bytes.fromhex(shell(one.space, f"ip xfrm state list dst {one.address}").split("spi 0x")[1][:8])
-    for source in (STRANGER, two.address):
+    for source in (NON_MEMBER, two.address):
         raw_esp(
             unauthenticated, one.address, source, spi + struct.pack("!I", 7) + frame(one, b"esp") + bytes(18)
         )
-    asked(two, SECRET)
+    echoes_back(two, ENCRYPTED_VNI)
     after = statistics(one.space)
     heard = [word.decode() for word in echo.heard if word != CANARY]
     found = {
@@ -203,36 +206,34 @@ async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: T
         "refused": {key: after[key] - before[key] for key in after if after[key] != before[key]},
     }
     echo.heard.clear()
-    process(two.space, one.address, SEALED, frame(one, b"local process"))
-    asked(two, SECRET)
+    process(two.space, one.address, ENCRYPTED_PORT, frame(one, b"local process"))
+    echoes_back(two, ENCRYPTED_VNI)
     found["unguarded process"] = [word.decode() for word in echo.heard if word != CANARY]
     echo.heard.clear()
-    drop = f"iptables-legacy -t raw -{{}} OUTPUT -p udp --dport {SEALED} -m owner --socket-exists -j DROP"
+    drop = f"iptables-legacy -t raw -{{}} OUTPUT -p udp --dport {ENCRYPTED_PORT} -m owner --socket-exists -j DROP"
     shell(two.space, drop.format("A"))
-    process(two.space, one.address, SEALED, frame(one, b"local process"))
-    found["guarded answers"] = asked(two, SECRET)
+    process(two.space, one.address, ENCRYPTED_PORT, frame(one, b"local process"))
+    found["guarded answers"] = echoes_back(two, ENCRYPTED_VNI)
     found["guarded process"] = [word.decode() for word in echo.heard if word != CANARY]
     shell(two.space, drop.format("D"))
-    came = (
-        f"iptables-legacy -t mangle -{{}} INPUT -p udp --dport {SEALED} -m policy --dir in --pol none -j DROP"
-    )
+    came = f"iptables-legacy -t mangle -{{}} INPUT -p udp --dport {ENCRYPTED_PORT} -m policy --dir in --pol none -j DROP"
     shell(one.space, came.format("A"))
-    found["decrypted is known as such"] = asked(two, SECRET)
+    found["decrypted is known as such"] = echoes_back(two, ENCRYPTED_VNI)
     shell(one.space, came.format("D"))
-    goes = f"iptables-legacy -t mangle -{{}} OUTPUT -p udp --dport {SEALED} -m policy --dir out --pol none -j DROP"
+    goes = f"iptables-legacy -t mangle -{{}} OUTPUT -p udp --dport {ENCRYPTED_PORT} -m policy --dir out --pol none -j DROP"
     shell(one.space, goes.format("A"))
-    found["to be encrypted is known as such"] = asked(two, SECRET)
+    found["to be encrypted is known as such"] = echoes_back(two, ENCRYPTED_VNI)
     shell(one.space, "ip xfrm policy flush")
     tap.take()
-    found["without policies"] = asked(one, SECRET, CANARY, 0.3)
+    found["without policies"] = echoes_back(one, ENCRYPTED_VNI, CANARY, 0.3)
     found["without policies, on the wire"] = tap.take()["canaries"]
     await one.cipher.apply(one.table(1, 2, 3, sending=2))
-    found["mended"] = asked(one, SECRET)
+    found["mended"] = echoes_back(one, ENCRYPTED_VNI)
     shell(one.space, goes.format("D"))
     return found
 
 
-async def meddling(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
+async def drift(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
     """Check that external changes to the IPsec state are detected and repaired."""
     found: dict[str, Any] = {}
     table = one.table(7, 8, 9, sending=8)
@@ -241,9 +242,9 @@ async def meddling(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
         "states flushed": "ip xfrm state flush",
         "policies flushed": "ip xfrm policy flush",
         "a state removed": f"ip xfrm state delete src {one.address} dst {one.peer} proto esp {spi.format(one.address)}",
-        "a policy removed": f"ip xfrm policy delete src {one.address} dst {one.peer} proto udp dport {SEALED} dir out",
-        "a block removed": f"ip xfrm policy delete src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport {SEALED} dir in",
-        "a policy made optional": f"ip xfrm policy update src {one.peer} dst {one.address} proto udp dport {SEALED}"
+        "a policy removed": f"ip xfrm policy delete src {one.address} dst {one.peer} proto udp dport {ENCRYPTED_PORT} dir out",
+        "a block removed": f"ip xfrm policy delete src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport {ENCRYPTED_PORT} dir in",
+        "a policy made optional": f"ip xfrm policy update src {one.peer} dst {one.address} proto udp dport {ENCRYPTED_PORT}"
         f" dir in priority {0x53570001} tmpl src {one.peer} dst {one.address} proto esp reqid {0x53574D50} mode transport level use",
     }  # fmt: skip
     mark = await one.cipher.apply(table)
@@ -251,52 +252,55 @@ async def meddling(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
         said = shell(one.space, deed)
         seen = await one.cipher.observe() != mark
         tap.take()
-        await asyncio.to_thread(asked, one, SECRET, CANARY, 0.2)
+        await asyncio.to_thread(echoes_back, one, ENCRYPTED_VNI, CANARY, 0.2)
         transport = tap.take()
         repaired = await one.cipher.apply(table) == mark == await one.cipher.observe()
         found[name] = {"said": said, "seen": seen, "wire": transport, "mended": repaired,
-                       "answers": await asyncio.to_thread(asked, one, SECRET)}  # fmt: skip
+                       "answers": await asyncio.to_thread(echoes_back, one, ENCRYPTED_VNI)}  # fmt: skip
     return found
 
 
-async def life(lab: Lab, found: dict[str, Any]) -> None:
+async def run_scenario(lab: Lab, found: dict[str, Any]) -> None:
     one, two = (Node(lab, number) for number in range(2))
     unauthenticated = lab.space("stranger")
-    lab.plug(unauthenticated, "eth0", "under", f"{STRANGER}/24")
+    lab.plug(unauthenticated, "eth0", "under", f"{NON_MEMBER}/24")
     tap = Tap(lab.hub, port_of(lab, 0), CANARY)
     nodes = (one, two)
     found["probe"] = await one.cipher.probe()
     for node in nodes:
         await node.weave()
-    echoes = {vni: [Echo(node, vni) for node in nodes] for vni in (SECRET, OPEN)}
-    ask = lambda *rest: asyncio.to_thread(asked, *rest)  # noqa: E731
-    found["clear"] = {"answers": await ask(one, SECRET), "wire": tap.take()}
+    echoes = {vni: [Echo(node, vni) for node in nodes] for vni in (ENCRYPTED_VNI, PLAIN_VNI)}
+    ask = lambda *rest: asyncio.to_thread(echoes_back, *rest)  # noqa: E731
+    found["clear"] = {"answers": await ask(one, ENCRYPTED_VNI), "wire": tap.take()}
     for node in nodes:
         await node.cipher.apply(node.table())
     found["blocked"] = {
-        "answers": await ask(one, SECRET, CANARY, 0.5),
+        "answers": await ask(one, ENCRYPTED_VNI, CANARY, 0.5),
         "wire": tap.take(),
-        "open": await ask(one, OPEN),
+        "open": await ask(one, PLAIN_VNI),
     }
     tap.take()
     marks = [await node.cipher.apply(node.table(1, 2, 3, sending=2)) for node in nodes]
     found["marks"] = [await node.cipher.observe() == mark for node, mark in zip(nodes, marks, strict=True)]
-    found["sealed"] = {"answers": await ask(one, SECRET) and await ask(two, SECRET), "wire": tap.take()}
+    found["sealed"] = {
+        "answers": await ask(one, ENCRYPTED_VNI) and await ask(two, ENCRYPTED_VNI),
+        "wire": tap.take(),
+    }
     found["largest"] = {
-        "fits": await ask(one, SECRET, CANARY.ljust(MTU - 28, b"x")),
-        "too large": await ask(one, SECRET, CANARY.ljust(MTU - 27, b"x"), 0.5), "wire": tap.take(),
+        "fits": await ask(one, ENCRYPTED_VNI, CANARY.ljust(MTU - 28, b"x")),
+        "too large": await ask(one, ENCRYPTED_VNI, CANARY.ljust(MTU - 27, b"x"), 0.5), "wire": tap.take(),
     }  # fmt: skip
-    found["open"] = {"answers": await ask(one, OPEN), "wire": tap.take()}
-    found["attacks"] = await attacks(one, two, unauthenticated, echoes[SECRET][0], tap)
+    found["open"] = {"answers": await ask(one, PLAIN_VNI), "wire": tap.take()}
+    found["attacks"] = await attacks(one, two, unauthenticated, echoes[ENCRYPTED_VNI][0], tap)
     tap.take()
     found["rotations"] = await rotations(one, two, tap)
     found["restart"] = await restart(one, ask)
     for node in nodes:
         await node.cipher.apply(node.table(7, 8, 9, sending=8))
-    found["meddling"] = await meddling(one, two, tap)
-    found["alone"] = await alone(one, two, ask)
+    found["meddling"] = await drift(one, two, tap)
+    found["alone"] = await rotation_skew(one, two, ask)
     found["collision"] = await collision(one, two, ask)
-    found["deaths"] = await deaths(one, two, ask, tap)
+    found["deaths"] = await crashes(one, two, ask, tap)
     found["cleared"] = await cleared(one)
 
 
@@ -326,7 +330,7 @@ async def restart(one: Node, ask: Callable[..., Any]) -> dict[str, Any]:
     new = KernelIpsec(one.space)
     held = await one.cipher.observe()
     mark = await new.apply(one.table())
-    return {"same": mark == held == await new.observe(), "answers": await ask(one, SECRET)}
+    return {"same": mark == held == await new.observe(), "answers": await ask(one, ENCRYPTED_VNI)}
 
 
 async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
@@ -340,20 +344,20 @@ async def collision(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, 
     ipsec._derive_association = clashing
     try:
         for node in (two, one):
-            table = replace(node.table(8, 9, 10, sending=9), peers=(node.peer, STRANGER))
+            table = replace(node.table(8, 9, 10, sending=9), peers=(node.peer, NON_MEMBER))
             mark = await node.cipher.apply(table)
-        return {"answers": await ask(one, SECRET), "at rest": await one.cipher.observe() == mark}
+        return {"answers": await ask(one, ENCRYPTED_VNI), "at rest": await one.cipher.observe() == mark}
     finally:
         ipsec._derive_association = derived
 
 
-async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dict[str, Any]:
+async def crashes(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dict[str, Any]:
     """Crash the agent before each call that creates, changes or clears state, then repair or clear with a new
     one.
 
     Large tables are sent to the kernel in batches, so the batch size is set to 1 here.
     """
-    former = replace(one.table(8, 9, 10, sending=9), peers=(one.peer, STRANGER))
+    former = replace(one.table(8, 9, 10, sending=9), peers=(one.peer, NON_MEMBER))
     wanted = one.table(9, 10, 11, sending=10)
     await two.cipher.apply(two.table(8, 9, 10, sending=9))
     mark = await one.cipher.apply(wanted)
@@ -366,29 +370,31 @@ async def deaths(one: Node, two: Node, ask: Callable[..., Any], tap: Tap) -> dic
 
             async def after(then=then, changing=what == "change", outcomes=outcomes) -> None:
                 right = await KernelIpsec(one.space).observe() == mark
-                served = not (changing or right) or await ask(one, SECRET)
-                await bring(one, then)
+                served = not (changing or right) or await ask(one, ENCRYPTED_VNI)
+                await apply_fresh(one, then)
                 held = await KernelIpsec(one.space).observe()
-                outcomes.add((served, held == mark and await ask(one, SECRET) if then else held == ""))
+                outcomes.add((served, held == mark and await ask(one, ENCRYPTED_VNI) if then else held == ""))
 
-            steps = await die_everywhere(partial(bring, one, start), partial(bring, one, end), after)
+            steps = await crash_at_every_step(
+                partial(apply_fresh, one, start), partial(apply_fresh, one, end), after
+            )
             found[f"{what}, {'mend' if then else 'clear'}"] = {"steps": steps, "outcomes": sorted(outcomes)}
     netlink._BATCH_SIZE = whole
     return {"found": found, "wire": tap.take()}
 
 
-async def bring(node: Node, table: IpsecTable | None) -> None:
+async def apply_fresh(node: Node, table: IpsecTable | None) -> None:
     """Apply `table` as a newly started agent, or clear everything if it is None."""
     cipher = KernelIpsec(node.space)
     await (cipher.apply(table) if table else cipher.clear())
 
 
-async def alone(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
+async def rotation_skew(one: Node, two: Node, ask: Callable[..., Any]) -> dict[str, Any]:
     """Check that nodes two key rotations apart cannot communicate, but nodes one rotation apart can."""
     await two.cipher.apply(two.table(9, 10, 11, sending=10))
-    apart = await ask(one, SECRET, CANARY, 0.5)
+    apart = await ask(one, ENCRYPTED_VNI, CANARY, 0.5)
     await two.cipher.apply(replace(two.table(8, 9, 10, sending=9)))
-    return {"two turns": apart, "one turn": await ask(one, SECRET)}
+    return {"two turns": apart, "one turn": await ask(one, ENCRYPTED_VNI)}
 
 
 def port_of(lab: Lab, number: int) -> str:
@@ -402,7 +408,7 @@ def main() -> None:
     lab.bridge("under")
     found: dict[str, Any] = {}
     try:
-        asyncio.run(life(lab, found))
+        asyncio.run(run_scenario(lab, found))
     finally:
         Path("/run/out/found").write_text(json.dumps(found))
         lab.close()

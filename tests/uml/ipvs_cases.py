@@ -21,15 +21,15 @@ from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.nftables.balancer_rules import IPVS_MARK_CHAIN, TABLE
 from swarmpy.ports import NetworkError, Return, SandboxTable
-from tests.contracts.netlab import Lab, call, connect, datagrams, dial, say, without_syn_retransmits
+from tests.contracts.netlab import Lab, call, connect, dial, exchange, udp_socket, without_syn_retransmits
 from tests.contracts.test_balancer import (  # noqa: F401  fixtures
     BACKENDS,
     VIP,
     answers,
     balancer,
-    big,
     ipvs_rules,
     lab,
+    large_table,
     table,
 )
 
@@ -54,10 +54,10 @@ async def test_removed_server_drains_until_connections_close(balancer: IpvsBalan
     for _ in range(3):
         assert await balancer.observe(lab.client) == print_of, "what drains is no drift"
         assert connections(lab.client).servers[BACKENDS[0]].weight == 0
-        assert say(held[BACKENDS[0]]) == BACKENDS[0]
+        assert exchange(held[BACKENDS[0]]) == BACKENDS[0]
     # Re-add it while it drains: the existing connection survives and new ones work.
     await balancer.apply(lab.client, first, second)
-    assert say(held[BACKENDS[0]]) == BACKENDS[0]
+    assert exchange(held[BACKENDS[0]]) == BACKENDS[0]
     assert set(answers(lab.client, VIP, count=4)) == set(BACKENDS[:2])
     await balancer.apply(lab.client, second, first)
     for made in held.values():
@@ -125,11 +125,11 @@ def nft(command: str) -> None:
     subprocess.run(["nft", command], check=True, capture_output=True)
 
 
-def told(*what: Command) -> None:
+def execute(*what: Command) -> None:
     kernel.execute(what)
 
 
-def off_and_on() -> None:
+def toggle_ipv6() -> None:
     """Toggle IPv6, as the Engine may do while it creates a container."""
     for value in ("1", "0"):
         routes.write_sysctl("ipv6/conf/lo/disable_ipv6", value)
@@ -137,18 +137,18 @@ def off_and_on() -> None:
 
 TCP, UDP = diff.marks_of(VIP, 1)
 DAMAGE = {
-    "a service removed": lambda: told(Command(CommandType.REMOVE_SERVICE, TCP)),
-    "the service of datagrams removed": lambda: told(Command(CommandType.REMOVE_SERVICE, UDP)),
-    "a server removed": lambda: told(Command(CommandType.REMOVE_SERVER, TCP, BACKENDS[0])),
-    "a server drained": lambda: told(Command(CommandType.SET_SERVER, TCP, BACKENDS[0], 0)),
-    "a server preferred": lambda: told(Command(CommandType.SET_SERVER, UDP, BACKENDS[0], 7)),
-    "a server added": lambda: told(Command(CommandType.ADD_SERVER, UDP, "10.50.0.77", 1)),
+    "a service removed": lambda: execute(Command(CommandType.REMOVE_SERVICE, TCP)),
+    "the service of datagrams removed": lambda: execute(Command(CommandType.REMOVE_SERVICE, UDP)),
+    "a server removed": lambda: execute(Command(CommandType.REMOVE_SERVER, TCP, BACKENDS[0])),
+    "a server drained": lambda: execute(Command(CommandType.SET_SERVER, TCP, BACKENDS[0], 0)),
+    "a server preferred": lambda: execute(Command(CommandType.SET_SERVER, UDP, BACKENDS[0], 7)),
+    "a server added": lambda: execute(Command(CommandType.ADD_SERVER, UDP, "10.50.0.77", 1)),
     "a setting": lambda: routes.write_sysctl("ipv4/vs/expire_nodest_conn", "0"),
     "the way": lambda: ip("rule", "del", "priority", "20001"),
     "the way of version 6": lambda: ip("-6", "rule", "del", "priority", "20001"),
     "where it goes": lambda: ip("route", "flush", "table", str(MARK)),
     "where it goes by version 6": lambda: ip("-6", "route", "flush", "table", str(MARK)),
-    "version 6 switched off and on": off_and_on,
+    "version 6 switched off and on": toggle_ipv6,
 }
 IPT_DAMAGE = {
     "rules flushed": lambda: tables("-t", "mangle", "-F"),
@@ -236,16 +236,16 @@ async def test_one_change_among_1000_services(
 
     monkeypatch.setattr(kernel, "execute", counted)
     # With services in other namespaces, /proc/net/ip_vs omits ours.
-    others = SandboxTable(services=big().services[:200])
+    others = SandboxTable(services=large_table().services[:200])
     await balancer.apply(lab.backends[BACKENDS[1]], others, None)
     told.clear()
     started = time.monotonic()
-    await balancer.apply(lab.client, big(), None)
+    await balancer.apply(lab.client, large_table(), None)
     print(f"1,000 services of 10: {time.monotonic() - started:.2f} s")
     assert len(told) == 2 * 1000 * 11
     told.clear()
     started = time.monotonic()
-    print_of = await balancer.apply(lab.client, big(changed=500), big())
+    print_of = await balancer.apply(lab.client, large_table(changed=500), large_table())
     print(f"one of them changed: {time.monotonic() - started:.2f} s")
     assert Counter(item.kind for item in told) == {
         # Ten addresses shift by one, so nine stay.
@@ -298,7 +298,7 @@ async def test_unsupported_protocol_stays_in_namespace(balancer: IpvsBalancer, l
             heard.recv(100)
 
 
-class Other:
+class NoopBalancer:
     """A no-op load balancer, for kernels without nftables."""
 
     name = "other"
@@ -320,10 +320,10 @@ async def test_migration_keeps_open_connections(
     wanted, nftables = table(*BACKENDS), by_nftables()
     await balancer.apply(lab.client, wanted, None)
     opened = [connect(lab.client, VIP, 80) for _ in range(2)]
-    sender = datagrams(lab.client, VIP, 80)
+    sender = udp_socket(lab.client, VIP, 80)
     sender.send(b"x")
     assert sender.recv(100).split()[0].decode() in BACKENDS
-    after = MigratingBalancer(NftBalancer() if nftables else Other(), drain_ipvs)
+    after = MigratingBalancer(NftBalancer() if nftables else NoopBalancer(), drain_ipvs)
     print_of = await after.apply(lab.client, wanted, None)
     assert not run_in_netns(lab.client, kernel.has_any_routing)
     assert [mark for mark in services(lab.client) if mark & 0x800000] == []
@@ -331,7 +331,7 @@ async def test_migration_keeps_open_connections(
     assert nftables or not run_in_netns(lab.client, IptablesMarker().read, lab.client).numbers
     for _ in range(3):
         for made, who, _ in opened:
-            assert say(made) == who
+            assert exchange(made) == who
     if nftables:
         assert answers(lab.client, VIP) == dict.fromkeys(BACKENDS, 2)
         sender.send(b"x")
@@ -350,7 +350,7 @@ async def test_migration_keeps_open_connections(
 async def test_clear_after_migration_removes_ipvs_state(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
     await balancer.apply(lab.client, table(*BACKENDS), None)
     made, _, _ = connect(lab.client, VIP, 80)
-    after = MigratingBalancer(NftBalancer() if by_nftables() else Other(), drain_ipvs)
+    after = MigratingBalancer(NftBalancer() if by_nftables() else NoopBalancer(), drain_ipvs)
     await after.apply(lab.client, table(*BACKENDS), None)
     assert services(lab.client)
     await after.clear(lab.client)
@@ -366,7 +366,7 @@ async def test_interrupted_cleanup_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
-    after = MigratingBalancer(Other(), drain_ipvs)
+    after = MigratingBalancer(NoopBalancer(), drain_ipvs)
 
     def refused() -> None:
         raise NetworkError("cut short")

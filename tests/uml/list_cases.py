@@ -12,7 +12,7 @@ from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.ports import SandboxTable
 from tests.contracts.netlab import Lab
-from tests.contracts.test_balancer import BACKENDS, balancer, big, lab  # noqa: F401  fixtures
+from tests.contracts.test_balancer import BACKENDS, balancer, lab, large_table  # noqa: F401  fixtures
 
 
 async def test_list_is_complete_despite_concurrent_removals(
@@ -22,7 +22,7 @@ async def test_list_is_complete_despite_concurrent_removals(
 ) -> None:
     """The kernel resumes a dump by counting the services of all namespaces."""
     elsewhere = lab.backends[BACKENDS[1]]
-    some = SandboxTable(services=big().services[:200])
+    some = SandboxTable(services=large_table().services[:200])
     await balancer.apply(lab.client, some, None)
     marks = run_in_netns(lab.client, kernel.list_services).keys()
     assert len(marks) == 400

@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 KERNEL = "linux.uml"
 MODULES = Path("/usr/lib/uml/modules")
 REGISTERS = Path(__file__).with_name("registers.c")
-VOICE = "/dev/ttyS0"
+SERIAL_DEVICE = "/dev/ttyS0"
 """The device inside the machine for streaming output to the host (see `running`)."""
 DISK = "/run/disk"
 """The mount point of the persistent disk inside the machine."""
@@ -63,7 +63,7 @@ class MachineError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class RunResult:
     """A command's exit status, its and the kernel's output, and its files by name."""
 
     status: int
@@ -81,7 +81,7 @@ def missing() -> list[str]:
             found.append(f"{program} is not installed: apt-get install {package}")
     if not MODULES.is_dir():
         found.append(f"{MODULES} is not there: apt-get install user-mode-linux")
-    if _wide() and shutil.which("cc") is None:
+    if _has_extended_registers() and shutil.which("cc") is None:
         found.append("cc is not installed, and this processor has AMX: apt-get install gcc libc6-dev")
     return found
 
@@ -93,7 +93,7 @@ def run(
     environment: Mapping[str, str] | None = None,
     deadline: float = 90,
     memory: str = "512M",
-) -> Done:
+) -> RunResult:
     """Boot, load kernel modules, run the command in the project directory and power off.
 
     Files written to /run/out are returned in `files`. Raises MachineError, including when the deadline
@@ -109,7 +109,7 @@ def run(
 
 def _here(
     command: Sequence[str], modules: Sequence[str], environment: Mapping[str, str], deadline: float
-) -> Done:
+) -> RunResult:
     out = Path("/run/out")
     shutil.rmtree(out, ignore_errors=True)
     out.mkdir()
@@ -129,10 +129,10 @@ def _here(
             os.killpg(process.pid, signal.SIGKILL)
     files = {item.name: item.read_text(errors="replace") for item in out.iterdir()}
     shutil.rmtree(out)
-    return Done(process.returncode, output, files, time.monotonic() - started)
+    return RunResult(process.returncode, output, files, time.monotonic() - started)
 
 
-def python(code: str, **more) -> Done:
+def python(code: str, **more) -> RunResult:
     """Call `run` on a Python program, using the current interpreter."""
     return run([sys.executable, "-c", code], **more)
 
@@ -173,7 +173,7 @@ def running(command: Sequence[str], *, disk: Path, memory: str = "512M") -> Iter
         try:
             yield Running(process, voice)
         except BaseException:
-            print(_shown(Path(place) / "out", Path(place) / "console"), file=sys.stderr)
+            print(_read_output(Path(place) / "out", Path(place) / "console"), file=sys.stderr)
             raise
         finally:
             _end(process)
@@ -219,10 +219,10 @@ def _prepare(place: Path, work: str, memory: str, disk: str = "") -> tuple[list[
         str(shutil.which(KERNEL, path=_PATH)), f"mem={memory}", "rootfstype=hostfs", "rootflags=/", "ro", "quiet",
         f"init={init}", "con=null", "con0=null,fd:1", f"uml_dir={place}/", "umid=machine", "panic=-1",
     ]  # fmt: skip
-    return command, {"PATH": _PATH, "TMPDIR": "/dev/shm", **_wider(place)}
+    return command, {"PATH": _PATH, "TMPDIR": "/dev/shm", **_register_workaround(place)}
 
 
-def _boot(place: Path, work: str, deadline: float, memory: str) -> Done:
+def _boot(place: Path, work: str, deadline: float, memory: str) -> RunResult:
     command, environment = _prepare(place, work, memory)
     out, console = place / "out", place / "console"
     started = time.monotonic()
@@ -235,26 +235,26 @@ def _boot(place: Path, work: str, deadline: float, memory: str) -> Done:
             process.wait(deadline)
         except subprocess.TimeoutExpired:
             raise MachineError(
-                f"User-mode Linux did not end within {deadline:.0f} s; so far:\n{_shown(out, console)}"
+                f"User-mode Linux did not end within {deadline:.0f} s; so far:\n{_read_output(out, console)}"
             ) from None
         finally:
             _end(process)
     files = {item.name: item.read_text(errors="replace") for item in out.iterdir()}
     if "status" not in files:
-        raise MachineError(f"User-mode Linux ended before its command did:\n{_shown(out, console)}")
-    return Done(int(files["status"]), _shown(out, console), files, time.monotonic() - started)
+        raise MachineError(f"User-mode Linux ended before its command did:\n{_read_output(out, console)}")
+    return RunResult(int(files["status"]), _read_output(out, console), files, time.monotonic() - started)
 
 
-def _wide() -> bool:
+def _has_extended_registers() -> bool:
     """Return whether the CPU has registers that User-mode Linux does not support (see registers.c)."""
     return "amx_tile" in Path("/proc/cpuinfo").read_text().split()
 
 
-def _wider(place: Path) -> dict[str, str]:
+def _register_workaround(place: Path) -> dict[str, str]:
     """Compile the workaround for those registers and return its environment. Raises MachineError on
     failure.
     """
-    if not _wide():
+    if not _has_extended_registers():
         return {}
     library = place / "registers.so"
     command = [
@@ -275,7 +275,7 @@ def _wider(place: Path) -> dict[str, str]:
     return {"LD_PRELOAD": str(library)}
 
 
-def _shown(out: Path, console: Path) -> str:
+def _read_output(out: Path, console: Path) -> str:
     parts = [item.read_text(errors="replace") for item in (console, out / "output") if item.exists()]
     return "\n".join(part.strip() for part in parts)
 

@@ -28,25 +28,25 @@ from typing import Any
 from tests.adapters.raft.killing import WRITERS, check, child, watch
 from tests.uml import machine
 
-OPENING = 90.0
+BOOT_TIMEOUT = 90.0
 """Boot timeout in seconds."""
-BOOT = 4.0
+EARLY_CUT_WINDOW = 4.0
 """Window in seconds for cuts during boot and log recovery."""
-MOST = 400
+MAX_ACKS = 400
 """Maximum acknowledgements before a cut."""
 
 
-def standalone(first: int, *, bulk: bool, unsynced: bool) -> None:
+def run_writer(first: int, *, bulk: bool, unsynced: bool) -> None:
     """Run the writer inside the machine. `unsynced` makes fdatasync a no-op, to simulate a bug."""
     if unsynced:
         os.fdatasync = lambda file: None
-    out = os.open(machine.VOICE, os.O_WRONLY | os.O_NOCTTY)
+    out = os.open(machine.SERIAL_DEVICE, os.O_WRONLY | os.O_NOCTTY)
     tty.setraw(out)
     asyncio.run(child(machine.DISK, out, first, bulk=bulk))
 
 
 @contextmanager
-def _begun(image: Path, first: int, *, bulk: bool, unsynced: bool) -> Iterator[machine.Running]:
+def _start_writer(image: Path, first: int, *, bulk: bool, unsynced: bool) -> Iterator[machine.Running]:
     words = [sys.executable, "-m", "tests.uml.power", "--guest", str(first)]
     words += ["--bulk"] * bulk + ["--unsynced"] * unsynced
     with machine.running(words, disk=image) as begun:
@@ -67,11 +67,11 @@ def cuts(number: int, seed: int, *, unsynced: bool = False) -> dict[str, Any]:
         for turn in range(number + 1):
             last = turn == number
             early = not last and turn % 5 == 4
-            acks = 2 if last else rng.randint(2, MOST)
-            seconds = rng.uniform(0, BOOT) if early else OPENING
-            with _begun(image, sent, bulk=turn % 2 == 1, unsynced=unsynced) as begun:
+            acks = 2 if last else rng.randint(2, MAX_ACKS)
+            seconds = rng.uniform(0, EARLY_CUT_WINDOW) if early else BOOT_TIMEOUT
+            with _start_writer(image, sent, bulk=turn % 2 == 1, unsynced=unsynced) as begun:
                 lines = watch(begun.voice, 10**9 if early else acks, seconds, begun.cut)
-            assert lines or early, f"the log did not open within {OPENING:g} s"
+            assert lines or early, f"the log did not open within {BOOT_TIMEOUT:g} s"
             if lines:
                 opened += 1
                 assert lines[0].startswith("held "), lines[0]
@@ -99,7 +99,7 @@ def main() -> None:
     parser.add_argument("--bulk", action="store_true", help=argparse.SUPPRESS)
     asked = parser.parse_args()
     if asked.guest is not None:
-        standalone(asked.guest, bulk=asked.bulk, unsynced=asked.unsynced)
+        run_writer(asked.guest, bulk=asked.bulk, unsynced=asked.unsynced)
     else:
         from tests.report import RELIABILITY, Report  # not available inside the machine
 

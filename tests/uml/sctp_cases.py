@@ -37,14 +37,14 @@ from tests.contracts.test_balancer import (  # noqa: F401  fixtures
 EVENT_LOOP = asyncio.new_event_loop
 """uvloop's streams support only TCP."""
 PORT = 80
-PATIENCE = 20.0
-MANY = bytes(range(256)) * 1000
+TIMEOUT = 20.0
+LARGE_PAYLOAD = bytes(range(256)) * 1000
 """A payload larger than the socket buffer."""
-MESSAGE = 8000
+MESSAGE_SIZE = 8000
 """Message size in bytes, larger than one packet."""
 
 
-def opened(space: str, address: str) -> socket.socket:
+def sctp_socket(space: str, address: str) -> socket.socket:
     """Open an SCTP socket in namespace `space`, with the address family of `address`."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     made = run_in_netns(space, socket.socket, family, socket.SOCK_STREAM, socket.IPPROTO_SCTP)
@@ -55,12 +55,12 @@ def opened(space: str, address: str) -> socket.socket:
 async def send(writer: asyncio.StreamWriter, data: bytes) -> None:
     """Send `data` one message at a time, because no message may exceed the socket buffer."""
     writer.transport.set_write_buffer_limits(0)
-    for at in range(0, len(data), MESSAGE):
-        writer.write(data[at : at + MESSAGE])
+    for at in range(0, len(data), MESSAGE_SIZE):
+        writer.write(data[at : at + MESSAGE_SIZE])
         await writer.drain()
 
 
-async def answer(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def echo(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Send the server's name and the client's address, then echo everything received."""
     try:
         writer.write(f"{name} {writer.get_extra_info('peername')[0]}\n".encode())
@@ -75,12 +75,12 @@ async def servers(spaces: Mapping[str, str]) -> AsyncIterator[None]:
     """Run a server in each namespace. The keys of `spaces` are addresses, which also serve as names."""
     async with AsyncExitStack() as stack:
         for name, space in spaces.items():
-            listening = opened(space, name)
+            listening = sctp_socket(space, name)
             if ":" in name:
                 listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             listening.bind(("", PORT))
             serve = await asyncio.start_server(
-                lambda reader, writer, name=name: answer(name, reader, writer), sock=listening
+                lambda reader, writer, name=name: echo(name, reader, writer), sock=listening
             )
             await stack.enter_async_context(serve)
         yield
@@ -95,14 +95,14 @@ class Association:
 
     @classmethod
     async def begin(cls, space: str, address: str, port: int = PORT) -> Association:
-        made = opened(space, address)
-        async with asyncio.timeout(PATIENCE):
+        made = sctp_socket(space, address)
+        async with asyncio.timeout(TIMEOUT):
             await asyncio.get_running_loop().sock_connect(made, (address, port))
             reader, writer = await asyncio.open_connection(sock=made)
             return cls(reader, writer, (await reader.readline()).decode())
 
     async def echoes(self, data: bytes = b"still there\n") -> bool:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             _, heard = await asyncio.gather(send(self.writer, data), self.reader.readexactly(len(data)))
         return heard == data
 
@@ -111,7 +111,9 @@ class Association:
         await self.writer.wait_closed()
 
 
-async def asked(space: str, address: str, port: int = PORT, *, count: int) -> Counter[tuple[str, str]]:
+async def count_responses(
+    space: str, address: str, port: int = PORT, *, count: int
+) -> Counter[tuple[str, str]]:
     """Open `count` associations in sequence, and count them by (server, client address seen)."""
     found = Counter[tuple[str, str]]()
     for _ in range(count):
@@ -131,14 +133,14 @@ async def test_associations_through_vip(
     whole = table(*backends, vip=vip)
     async with servers(dict(zip(backends, lab.backends.values(), strict=True))):
         await balancer.apply(lab.client, whole, None)
-        found = await asked(lab.client, vip, count=6)
+        found = await count_responses(lab.client, vip, count=6)
         assert found == {(backend, client): 2 for backend in backends}
         kept = await Association.begin(lab.client, vip)
-        assert await kept.echoes(MANY)
+        assert await kept.echoes(LARGE_PAYLOAD)
         left = table(*(backend for backend in backends if backend != kept.who), vip=vip)
         await balancer.apply(lab.client, left, whole)
-        assert await kept.echoes(MANY)
-        later = await asked(lab.client, vip, count=4)
+        assert await kept.echoes(LARGE_PAYLOAD)
+        later = await count_responses(lab.client, vip, count=4)
         assert later == {(backend, client): 2 for backend in backends if backend != kept.who}
         assert await kept.echoes()
         await kept.end()
@@ -150,17 +152,17 @@ async def test_associations_through_routing_mesh(module: ModuleType) -> None:
     with module.whole() as mesh:
         await module.repair(mesh)
         for node in mesh.nodes:
-            await _apply(node, tuple(_seen_as_the_node(port) for port in node.table.ports))
+            await _apply(node, tuple(_with_snat(port) for port in node.table.ports))
         backends, (first, *_) = module.BACKENDS, mesh.nodes
         async with servers(dict(zip(backends, mesh.backends, strict=True))):
             for node in mesh.nodes:
-                found = await asked(mesh.outside, node.address, module.PORT, count=4)
+                found = await count_responses(mesh.outside, node.address, module.PORT, count=4)
                 assert found == {(backend, node.own): 2 for backend in backends}
             kept = await Association.begin(mesh.outside, first.address, module.PORT)
-            assert await kept.echoes(MANY)
+            assert await kept.echoes(LARGE_PAYLOAD)
             await _apply(first, tuple(_without(port, kept.who) for port in first.table.ports))
-            assert await kept.echoes(MANY)
-            found = await asked(mesh.outside, first.address, module.PORT, count=2)
+            assert await kept.echoes(LARGE_PAYLOAD)
+            found = await count_responses(mesh.outside, first.address, module.PORT, count=2)
             assert {who for who, _ in found} == set(backends) - {kept.who}
             assert await kept.echoes()
             await kept.end()
@@ -171,7 +173,7 @@ async def _apply(node: Any, ports: tuple[MeshPort, ...]) -> None:
     await node.mesh.apply(node.table, before)
 
 
-def _seen_as_the_node(port: MeshPort) -> MeshPort:
+def _with_snat(port: MeshPort) -> MeshPort:
     """Enable SNAT, as plan/network/tables.py always does for SCTP ports."""
     return replace(port, snat=True) if port.protocol == "sctp" else port
 

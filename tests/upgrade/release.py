@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab.layout import Lab
-from tests.bench_lab import own_lab
+from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
 
 COMMIT = "29c705f"
@@ -35,7 +35,7 @@ def form(lab: Lab, release: tuple[str, ...]) -> Cluster:
 
 
 def main() -> None:
-    with own_lab("release", managers=1, workers=0, with_cluster=False) as lab:
+    with temporary_lab("release", managers=1, workers=0, with_cluster=False) as lab:
         release = check_out(lab.folder / "release")
         settings = lab.folder / "release/swarmpy/adapters/raft/settings.py"  # so that there is a snapshot too
         settings.write_text(

@@ -11,8 +11,8 @@ from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
 from swarmpy.plan import reconcile
 from swarmpy.state.invariants import check
-from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, Network
-from tests.adapters.raft.one_member import leading
+from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
+from tests.adapters.raft.one_member import wait_until_leader
 from tests.upgrade.release import STATE
 
 
@@ -22,13 +22,13 @@ async def test_state_directory_of_first_release_loads(tmp_path):
     disk, store = FileDisk(tmp_path), Store()
     member, encryptor = record.load(disk), DataKeys.load(disk).encryptor()
     assert NodeIdentity.load(disk, encryptor).cert_pem.startswith(b"-----BEGIN CERTIFICATE")
-    transport = FakeWire(Network(1), member.node_id)
+    transport = FakeTransport(Network(1), member.node_id)
     log = RaftLog(
         member.node_id, member.advertise, disk, transport, FakeClock(), FakeEntropy(1), store, encryptor
     )
     await log.start()
     try:
-        await leading(log)
+        await wait_until_leader(log)
     finally:
         await log.stop()
         disk.close()

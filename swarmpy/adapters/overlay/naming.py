@@ -31,7 +31,7 @@ def port_name(endpoint_id: str) -> str:
     return PORT_PREFIX + _digest(endpoint_id)
 
 
-def free_name(endpoint_id: str) -> str:
+def container_end_name(endpoint_id: str) -> str:
     """Return the name of the veth end that is moved into the sandbox."""
     return "sf" + _digest(endpoint_id)
 

@@ -12,7 +12,7 @@ from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import NETNS_DIR, PROCESS_NETNS, NetnsManager, NetnsWorker
 from swarmpy.adapters.overlay import errors, links, namespace_state, naming, reconcile
 from swarmpy.adapters.overlay.errors import wrap_errors
-from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, free_name, port_name
+from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, container_end_name, port_name
 from swarmpy.adapters.overlay.reconcile import LinkReconciler
 from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
 
@@ -179,7 +179,7 @@ class KernelOverlay:
             raise errors.network_error(operation, network_id, first_error)
 
     def _plug(self, plug: VethPort) -> str:
-        port, peer = port_name(plug.endpoint_id), free_name(plug.endpoint_id)
+        port, peer = port_name(plug.endpoint_id), container_end_name(plug.endpoint_id)
         alias = naming.format_endpoint_alias(plug)
         operation = f"attach endpoint {plug.endpoint_id}"
         with self._open_namespace(operation, plug.network_id, errors.VETH_HINTS) as (_, netlink):

@@ -127,7 +127,7 @@ class SimDependencies:
 
     def make_log(
         self,
-        seat: str,
+        member_id: str,
         address: str,
         transport: RpcTransport,
         machine: StateMachine,
@@ -138,11 +138,11 @@ class SimDependencies:
     ) -> ReplicatedLog:
         """Create the Raft log under `raft/`."""
         log = RaftLog(
-            seat, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
-            bootstrap_members=(RaftMember(seat, address),) if bootstrap else None, settings=self._settings,
+            member_id, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
+            bootstrap_members=(RaftMember(member_id, address),) if bootstrap else None, settings=self._settings,
             snapshot_disk=self._bulk_disk, on_empty_disk=on_empty_log,
         )  # fmt: skip
-        self._on_log_created(self._machine, seat, log, machine)
+        self._on_log_created(self._machine, member_id, log, machine)
         return log
 
     def make_encryptor(self, *, create: bool) -> Encryptor:

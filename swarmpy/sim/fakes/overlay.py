@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from swarmpy.adapters.linux.netns import NETNS_DIR
 from swarmpy.adapters.overlay import errors, naming
 from swarmpy.adapters.overlay.errors import wrap_errors
-from swarmpy.adapters.overlay.naming import NamespaceIdentity, free_name, namespace_name, port_name
+from swarmpy.adapters.overlay.naming import NamespaceIdentity, container_end_name, namespace_name, port_name
 from swarmpy.model.network_tables import derive_mac
 from swarmpy.ports import Link, Neighbor, ObservedLink, VethPort
 from swarmpy.sim.fakes.netstack import Bridge, BridgePort, Namespace, Netstack, VxlanDevice, raise_errno
@@ -79,7 +79,7 @@ class SimOverlay:
         """Create a veth pair and return the name of its peer end."""
         operation = f"attach endpoint {veth.endpoint_id}"
         naming.format_endpoint_alias(veth)  # rejects what the real adapter cannot store in an alias
-        port, peer_name = port_name(veth.endpoint_id), free_name(veth.endpoint_id)
+        port, peer_name = port_name(veth.endpoint_id), container_end_name(veth.endpoint_id)
         async with self._lock:
             namespace = self._require_namespace(operation, veth.network_id)
             if namespace.bridge is None:

@@ -10,7 +10,7 @@ import pytest
 from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.dns.upstream import Forwarder
 from swarmpy.model.dataplane import DnsAnswer
-from tests.adapters.dns.servers import OWN, PORT, Table, address
+from tests.adapters.dns.servers import OWN_NETNS, PORT, Table, address
 
 
 @pytest.fixture
@@ -43,5 +43,5 @@ async def names(table: Table, resolv_conf: Path, upstream: Forwarder) -> AsyncIt
 @pytest.fixture
 async def server(names: NetworkDnsServers) -> str:
     where = address()
-    await names.serve("net1", OWN, [where])
+    await names.serve("net1", OWN_NETNS, [where])
     return where

@@ -19,7 +19,7 @@ import dns.rdatatype
 from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 
 PORT = 5300
-OWN = "/proc/self/ns/net"
+OWN_NETNS = "/proc/self/ns/net"
 _numbers = itertools.count(1)
 
 
@@ -49,7 +49,7 @@ Script = Callable[[dns.message.Message, bool], dns.message.Message | bytes | lis
 """Maps (query, over TCP) to the reply. A message is sent as is, and a list as several packets."""
 
 
-class Other(asyncio.DatagramProtocol):
+class UpstreamServer(asyncio.DatagramProtocol):
     """A scripted upstream DNS server."""
 
     def __init__(self, script: Script) -> None:
@@ -58,7 +58,7 @@ class Other(asyncio.DatagramProtocol):
         self.seen: list[dns.message.Message] = []
         self.peers: list[tuple[str, int]] = []
 
-    async def start(self) -> Other:
+    async def start(self) -> UpstreamServer:
         loop = asyncio.get_running_loop()
         self._udp, _ = await loop.create_datagram_endpoint(lambda: self, local_addr=(self.address, PORT))
         self._tcp = await asyncio.start_server(self._connected, self.address, PORT)

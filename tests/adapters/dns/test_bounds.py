@@ -15,7 +15,7 @@ from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.adapters.dns.cache import ClientRateLimiter, ResponseCache
 from swarmpy.adapters.dns.resolver import LocalReply
 from swarmpy.model.dataplane import DnsAnswer
-from tests.adapters.dns.servers import OWN, PORT, address, ask, texts
+from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, texts
 
 WEB = dns.message.make_query("web", "A", id=7).to_wire()
 
@@ -25,7 +25,7 @@ async def strict(table):
     limits = DnsLimits(rate=2000, burst=400, connections=6, connections_per_client=4, idle_timeout=30)
     names = NetworkDnsServers(table, port=PORT, limits=limits)
     where = address()
-    await names.serve("n", OWN, [where])
+    await names.serve("n", OWN_NETNS, [where])
     yield where
     await names.stop()
 
@@ -86,7 +86,7 @@ async def test_client_that_does_not_read_is_disconnected(table) -> None:
     table.answers["big"] = DnsAnswer(addresses=tuple(f"10.{n >> 8}.{n & 255}.7" for n in range(4000)))
     names = NetworkDnsServers(table, port=PORT, limits=DnsLimits(idle_timeout=0.4))
     where = address()
-    await names.serve("n", OWN, [where])
+    await names.serve("n", OWN_NETNS, [where])
     query = dns.message.make_query("big", "A").to_wire()
     with socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)

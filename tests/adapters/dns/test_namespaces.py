@@ -18,7 +18,7 @@ from swarmpy.adapters.dns import NetworkDnsServers, sockets
 from swarmpy.adapters.dns.sockets import namespace_id
 from swarmpy.model.dataplane import DnsAnswer
 from swarmpy.ports.network import NetworkError
-from tests.adapters.dns.servers import OWN, PORT, Table, address, ask, texts
+from tests.adapters.dns.servers import OWN_NETNS, PORT, Table, address, ask, texts
 
 ASK = """
 import socket, sys
@@ -120,10 +120,10 @@ async def test_recreated_namespace_is_served_again(nets, table) -> None:
 async def test_serve_at_same_location_is_a_noop(names, server, table) -> None:
     await ask(server, "web")
     zone = names._served["net1"].zone
-    await names.serve("net1", OWN, [server])
+    await names.serve("net1", OWN_NETNS, [server])
     assert names._served["net1"].zone is zone
     other = address()
-    await names.serve("net1", OWN, [other])
+    await names.serve("net1", OWN_NETNS, [other])
     assert texts(await ask(other, "web")) == ["10.0.1.2"]
     with pytest.raises(ConnectionRefusedError):
         await ask(server, "web", tcp=True)
@@ -134,17 +134,17 @@ async def test_bind_failure_has_clear_error(names, server, table) -> None:
     with pytest.raises(
         NetworkError, match=f"cannot start a DNS server on {server} port {PORT} .*another server is listening"
     ):
-        await second.serve("n", OWN, [address(), server])
+        await second.serve("n", OWN_NETNS, [address(), server])
     with pytest.raises(NetworkError, match="No such file"):
         await second.serve("n", "/run/netns/there-is-none", ["10.0.0.1"])
     with pytest.raises(NetworkError, match="does not appear to be an IPv4 or IPv6 address"):
-        await second.serve("n", OWN, ["nonsense"])
+        await second.serve("n", OWN_NETNS, ["nonsense"])
     with pytest.raises(NetworkError, match="cannot enter network namespace"):
         await second.serve("n", "/etc/passwd", [address()])
     assert not second._served
     # The failure left nothing bound, so the address is available again.
     await names.stop()
-    await second.serve("n", OWN, [server])
+    await second.serve("n", OWN_NETNS, [server])
     assert texts(await ask(server, "web")) == ["10.0.1.2"]
     await second.stop()
 
@@ -160,7 +160,7 @@ async def test_cancelled_bind_leaves_nothing_bound(table) -> None:
     where = address()
     for turns in range(4):  # cancel before, during and after the thread's work
         names = NetworkDnsServers(table, port=PORT)
-        serving = asyncio.create_task(names.serve("n", OWN, [where]))
+        serving = asyncio.create_task(names.serve("n", OWN_NETNS, [where]))
         for _ in range(turns):
             await asyncio.sleep(0)
         serving.cancel()
@@ -170,7 +170,7 @@ async def test_cancelled_bind_leaves_nothing_bound(table) -> None:
     async with asyncio.timeout(10):
         while True:
             try:
-                await again.serve("n", OWN, [where])
+                await again.serve("n", OWN_NETNS, [where])
             except NetworkError:
                 await asyncio.sleep(0.01)  # let the abandoned thread finish
             else:
@@ -195,7 +195,7 @@ def test_cancelled_bind_closes_sockets_after_loop_exits(monkeypatch) -> None:
         return pair
 
     async def give_up() -> None:
-        binding = asyncio.create_task(sockets.bind_sockets(OWN, [address()], PORT))
+        binding = asyncio.create_task(sockets.bind_sockets(OWN_NETNS, [address()], PORT))
         await asyncio.to_thread(begun.wait)
         binding.cancel()
         await asyncio.gather(binding, return_exceptions=True)
@@ -222,7 +222,7 @@ async def test_after_stop_nothing_is_open(table, resolv_conf) -> None:
     )
     for number in range(10):
         where = address()
-        await names.serve(f"n{number}", OWN, [where])
+        await names.serve(f"n{number}", OWN_NETNS, [where])
         assert texts(await ask(where, "web")) == ["10.0.0.1"]
     async with asyncio.timeout(5):
         while fds() != before + 20:  # the clients' sockets close asynchronously

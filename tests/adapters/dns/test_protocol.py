@@ -15,7 +15,7 @@ import dns.rcode
 import pytest
 
 from swarmpy.model.dataplane import DnsAnswer, DnsQuery
-from tests.adapters.dns.servers import OWN, PORT, address, ask, exchange, texts
+from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, exchange, texts
 
 
 @pytest.mark.parametrize("tcp", [False, True], ids=["udp", "tcp"])
@@ -91,7 +91,7 @@ async def test_new_resolver_clears_cache(server, names) -> None:
 
 async def test_each_client_has_its_own_answer(names, table) -> None:
     where = address()
-    await names.serve("net2", OWN, [where])
+    await names.serve("net2", OWN_NETNS, [where])
     one, two = address(), address()
     views = {one: "10.0.0.1", two: "10.0.0.2"}
     names_seen = []
@@ -243,7 +243,7 @@ async def test_two_thousand_concurrent_queries(server) -> None:
     """All are sent before the first reply is read; those that overflow the socket buffer are retried."""
     wanted = {name: dns.message.make_query(name, "A", id=0).to_wire()[2:] for name in ("web", "many", "gone")}
     kinds = list(wanted)
-    clients = [Crowd(number, kinds) for number in range(20)]
+    clients = [BurstClient(number, kinds) for number in range(20)]
     loop = asyncio.get_running_loop()
     for client in clients:
         await loop.create_datagram_endpoint(
@@ -263,7 +263,7 @@ async def test_two_thousand_concurrent_queries(server) -> None:
 COUNTS = {"web": 1, "many": 8, "gone": 0}
 
 
-class Crowd(asyncio.DatagramProtocol):
+class BurstClient(asyncio.DatagramProtocol):
     """Sends one client's hundred queries and tracks which have been answered."""
 
     def __init__(self, offset: int, kinds: list[str]) -> None:

@@ -30,17 +30,17 @@ from swarmpy.agent import journal
 from swarmpy.model import codec
 from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.network_tables import NetworkTable, ServiceEntry
-from tests.adapters.dns.servers import OWN, PORT, address, ask, texts
+from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, texts
 
 DAEMON, STANDIN, LATER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 
 
-def saying(text: str) -> Callable[[DnsQuery], DnsAnswer]:
+def fixed_resolver(text: str) -> Callable[[DnsQuery], DnsAnswer]:
     """Return a resolver that answers every query with one address."""
     return lambda query: DnsAnswer(addresses=(text,))
 
 
-class World:
+class StandbyHarness:
     """The daemons and standby servers of one state directory."""
 
     def __init__(self, folder: Path) -> None:
@@ -48,7 +48,7 @@ class World:
         self.loop = asyncio.get_running_loop()
         self.running: list[asyncio.Task[None]] = []
         self.known = {"net1", "net2"}
-        self.says = STANDIN
+        self.query_address = STANDIN
         self.version = "1"
         self.broken = 0
 
@@ -59,7 +59,9 @@ class World:
         first = connection.dup()
 
         def begin() -> None:
-            made = StandbyServer(self.path, self.version, lambda: (saying(self.says), self.known))
+            made = StandbyServer(
+                self.path, self.version, lambda: (fixed_resolver(self.query_address), self.known)
+            )
             self.running.append(self.loop.create_task(made.run(first)))
 
         self.loop.call_soon_threadsafe(begin)
@@ -67,13 +69,13 @@ class World:
     def daemon(self, says: str = DAEMON, version: str = "1") -> NetworkDnsServers:
         self.version = version
         return NetworkDnsServers(
-            saying(says), port=PORT, supervisor=StandbySupervisor(self.path, version, self.spawn)
+            fixed_resolver(says), port=PORT, supervisor=StandbySupervisor(self.path, version, self.spawn)
         )
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
-    made = World(tmp_path)
+async def world(tmp_path: Path) -> AsyncIterator[StandbyHarness]:
+    made = StandbyHarness(tmp_path)
     yield made
     for task in made.running:
         task.cancel()
@@ -88,26 +90,26 @@ async def settled(names: NetworkDnsServers) -> None:
         await names._supervisor._request(Request("list"))
 
 
-async def says(where: str, *, tcp: bool = False) -> str:
+async def query_address(where: str, *, tcp: bool = False) -> str:
     return texts(await ask(where, "web", tcp=tcp))[0]
 
 
-async def becomes(where: str, text: str) -> None:
+async def wait_for_address(where: str, text: str) -> None:
     async with asyncio.timeout(10):
-        while await says(where) != text:
+        while await query_address(where) != text:
             await asyncio.sleep(0.01)
 
 
 @asynccontextmanager
-async def asking(where: str) -> AsyncIterator[list[str]]:
+async def continuous_queries(where: str) -> AsyncIterator[list[str]]:
     """Query continuously in the background; every query must succeed."""
     heard: list[str] = []
     enough = False
 
     async def loop() -> None:
         while not enough:
-            heard.append(await says(where))
-            heard.append(await says(where, tcp=True))
+            heard.append(await query_address(where))
+            heard.append(await query_address(where, tcp=True))
 
     task = asyncio.create_task(loop())
     try:
@@ -117,21 +119,21 @@ async def asking(where: str) -> AsyncIterator[list[str]]:
         await task
 
 
-async def test_standby_answers_without_gap_while_daemon_is_down(world: World) -> None:
+async def test_standby_answers_without_gap_while_daemon_is_down(world: StandbyHarness) -> None:
     where = address()
     first = world.daemon()
-    await first.serve("net1", OWN, [where])
+    await first.serve("net1", OWN_NETNS, [where])
     await settled(first)
-    async with asking(where) as heard:
-        assert await says(where) == DAEMON
+    async with continuous_queries(where) as heard:
+        assert await query_address(where) == DAEMON
         for _ in range(3):
             await first.stop()
-            await becomes(where, STANDIN)
-            assert await says(where, tcp=True) == STANDIN
+            await wait_for_address(where, STANDIN)
+            assert await query_address(where, tcp=True) == STANDIN
             second = world.daemon(LATER)
-            await second.serve("net1", OWN, [where])
-            await becomes(where, LATER)
-            assert [await says(where) for _ in range(20)] == [LATER] * 20, "nobody else reads"
+            await second.serve("net1", OWN_NETNS, [where])
+            await wait_for_address(where, LATER)
+            assert [await query_address(where) for _ in range(20)] == [LATER] * 20, "nobody else reads"
             first = second
         assert len(world.running) == 1, "the same one all the time"
     assert set(heard) == {DAEMON, STANDIN, LATER}
@@ -145,8 +147,8 @@ async def test_standby_answers_without_gap_while_daemon_is_down(world: World) ->
 async def test_tcp_connection_is_served_at_any_point_of_handover(turns: int) -> None:
     """Covers every stage of accepting the connection."""
     where = address()
-    pairs = await bind_sockets(OWN, [where], PORT)
-    servers = [NetworkDnsServers(saying(text), port=PORT) for text in (DAEMON, STANDIN)]
+    pairs = await bind_sockets(OWN_NETNS, [where], PORT)
+    servers = [NetworkDnsServers(fixed_resolver(text), port=PORT) for text in (DAEMON, STANDIN)]
     query = dns.message.make_query("web", "A").to_wire()
     try:
         copies = [
@@ -170,11 +172,13 @@ async def test_tcp_connection_is_served_at_any_point_of_handover(turns: int) -> 
             await server.stop()
 
 
-async def test_node_that_rejoins_gets_new_standby(world: World, caplog: pytest.LogCaptureFixture) -> None:
+async def test_node_that_rejoins_gets_new_standby(
+    world: StandbyHarness, caplog: pytest.LogCaptureFixture
+) -> None:
     where = address()
     names = world.daemon()
     for number in range(3):
-        await names.serve("net1", OWN, [where])
+        await names.serve("net1", OWN_NETNS, [where])
         await settled(names)
         assert len(world.running) == number + 1
         await names.wipe()
@@ -182,17 +186,17 @@ async def test_node_that_rejoins_gets_new_standby(world: World, caplog: pytest.L
     assert not [record for record in caplog.records if record.levelname == "WARNING"], "it is meant to go"
 
 
-async def test_restarted_daemon_takes_networks_one_at_a_time(world: World) -> None:
+async def test_restarted_daemon_takes_networks_one_at_a_time(world: StandbyHarness) -> None:
     one, two = address(), address()
     first = world.daemon()
-    await first.serve("net1", OWN, [one])
-    await first.serve("net2", OWN, [two])
+    await first.serve("net1", OWN_NETNS, [one])
+    await first.serve("net2", OWN_NETNS, [two])
     await settled(first)
     await first.stop()
     second = world.daemon(LATER)
-    await second.serve("net2", OWN, [two])
-    await becomes(one, STANDIN)
-    assert await says(two) == LATER
+    await second.serve("net2", OWN_NETNS, [two])
+    await wait_for_address(one, STANDIN)
+    assert await query_address(two) == LATER
     await second.withdraw("net1")  # which it never served
     with pytest.raises(ConnectionRefusedError):
         await ask(one, "web", tcp=True)
@@ -203,66 +207,66 @@ async def test_restarted_daemon_takes_networks_one_at_a_time(world: World) -> No
     await asyncio.wait_for(world.running[0], 10)  # it holds nothing, so it exits
 
 
-async def test_moved_network_is_rebound(world: World) -> None:
+async def test_moved_network_is_rebound(world: StandbyHarness) -> None:
     one, two = address(), address()
     first = world.daemon()
-    await first.serve("net1", OWN, [one])
+    await first.serve("net1", OWN_NETNS, [one])
     await settled(first)
     await first.stop()
-    await becomes(one, STANDIN)
+    await wait_for_address(one, STANDIN)
     second = world.daemon(LATER)
-    await second.serve("net1", OWN, [one, two])
-    assert [await says(one), await says(two)] == [LATER] * 2
+    await second.serve("net1", OWN_NETNS, [one, two])
+    assert [await query_address(one), await query_address(two)] == [LATER] * 2
     await second.wipe()
 
 
-async def test_queries_for_unknown_network_wait_for_daemon(world: World) -> None:
+async def test_queries_for_unknown_network_wait_for_daemon(world: StandbyHarness) -> None:
     where = address()
     first = world.daemon()
-    await first.serve("net3", OWN, [where])
+    await first.serve("net3", OWN_NETNS, [where])
     await settled(first)
     await first.stop()
-    waiting = [asyncio.create_task(says(where, tcp=tcp)) for tcp in (False, True)]
+    waiting = [asyncio.create_task(query_address(where, tcp=tcp)) for tcp in (False, True)]
     done, _ = await asyncio.wait(waiting, timeout=0.3)
     assert not done
     second = world.daemon(LATER)
-    await second.serve("net3", OWN, [where])
+    await second.serve("net3", OWN_NETNS, [where])
     assert await asyncio.wait_for(asyncio.gather(*waiting), 5) == [LATER] * 2
     await second.wipe()
 
 
-async def test_standby_of_other_version_is_replaced_without_gap(world: World) -> None:
+async def test_standby_of_other_version_is_replaced_without_gap(world: StandbyHarness) -> None:
     one, two = address(), address()
     first = world.daemon()
-    await first.serve("net1", OWN, [one])
-    await first.serve("net2", OWN, [two])
+    await first.serve("net1", OWN_NETNS, [one])
+    await first.serve("net2", OWN_NETNS, [two])
     await settled(first)
-    async with asking(one), asking(two):
+    async with continuous_queries(one), continuous_queries(two):
         await first.stop()
-        await becomes(one, STANDIN)
-        world.says = "10.0.0.9"
+        await wait_for_address(one, STANDIN)
+        world.query_address = "10.0.0.9"
         second = world.daemon(LATER, version="2")
-        await second.serve("net1", OWN, [one])
-        await becomes(one, LATER)
-        await becomes(two, "10.0.0.9")
+        await second.serve("net1", OWN_NETNS, [one])
+        await wait_for_address(one, LATER)
+        await wait_for_address(two, "10.0.0.9")
         await asyncio.wait_for(world.running[0], 5)
-        await second.serve("net2", OWN, [two])
-        await becomes(two, LATER)
+        await second.serve("net2", OWN_NETNS, [two])
+        await wait_for_address(two, LATER)
         await second.stop()
-        await becomes(one, "10.0.0.9")
+        await wait_for_address(one, "10.0.0.9")
     await world.daemon(version="2").wipe()
     await asyncio.wait_for(world.running[1], 5)
 
 
 async def test_standby_is_restarted_after_exit_or_failed_start(
-    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    world: StandbyHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(supervisor, "RESTART_DELAY", 0.05)
     where = address()
     world.broken = 2
     names = world.daemon()
-    await names.serve("net1", OWN, [where])
-    assert await says(where) == DAEMON, "names do not wait for it"
+    await names.serve("net1", OWN_NETNS, [where])
+    assert await query_address(where) == DAEMON, "names do not wait for it"
     await settled(names)
     assert "no more processes" in caplog.text
     world.running[0].cancel()
@@ -271,17 +275,17 @@ async def test_standby_is_restarted_after_exit_or_failed_start(
             await asyncio.sleep(0.01)
     await settled(names)
     await names.stop()
-    await becomes(where, STANDIN)
+    await wait_for_address(where, STANDIN)
     await world.daemon().wipe()
 
 
-async def test_invalid_requests_change_nothing(world: World) -> None:
+async def test_invalid_requests_change_nothing(world: StandbyHarness) -> None:
     where = address()
     names = world.daemon()
-    await names.serve("net1", OWN, [where])
+    await names.serve("net1", OWN_NETNS, [where])
     await settled(names)
     await names.stop()
-    await becomes(where, STANDIN)
+    await wait_for_address(where, STANDIN)
 
     def nonsense() -> None:
         for message in (b"x", b"\xc1", codec.encode(Reply()), codec.encode(Request("take")), b"y" * 1000):
@@ -298,20 +302,20 @@ async def test_invalid_requests_change_nothing(world: World) -> None:
             made.recv(1000)
 
     await asyncio.to_thread(nonsense)
-    await becomes(where, STANDIN)
+    await wait_for_address(where, STANDIN)
     await world.daemon().wipe()
 
 
 async def test_standby_exits_when_socket_path_is_replaced(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: StandbyHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarmpy.adapters.dns.standby.PATH_CHECK_INTERVAL", 0.05)
     where = address()
     names = world.daemon()
-    await names.serve("net1", OWN, [where])
+    await names.serve("net1", OWN_NETNS, [where])
     await settled(names)
     await names.stop()
-    await becomes(where, STANDIN)
+    await wait_for_address(where, STANDIN)
     os.unlink(world.path)
     await asyncio.wait_for(world.running[0], 5)
     with pytest.raises(ConnectionRefusedError):
@@ -362,7 +366,7 @@ def answer(where: str) -> str:
     return str(reply.answer[0][0])
 
 
-def of_the_folder(directory: Path) -> list[int]:
+def standby_pids(directory: Path) -> list[int]:
     """Return the PIDs of the running standby servers."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -373,11 +377,11 @@ def of_the_folder(directory: Path) -> list[int]:
     return found
 
 
-def down_to(count: int, directory: Path) -> bool:
+def wait_for_standby_count(count: int, directory: Path) -> bool:
     until = time.monotonic() + 10
-    while len(of_the_folder(directory)) != count and time.monotonic() < until:
+    while len(standby_pids(directory)) != count and time.monotonic() < until:
         time.sleep(0.02)
-    return len(of_the_folder(directory)) == count
+    return len(standby_pids(directory)) == count
 
 
 def test_standby_answers_after_daemon_is_killed(tmp_path: Path) -> None:
@@ -398,11 +402,11 @@ def test_standby_answers_after_daemon_is_killed(tmp_path: Path) -> None:
             daemon.stdout.close()
             assert answer(where) in (STANDIN, DAEMON), "one query, without a retry"
             assert answer(where) == STANDIN
-        assert down_to(1, tmp_path)
+        assert wait_for_standby_count(1, tmp_path)
         ended(serving(tmp_path, where, DAEMON, "0"))
-        assert down_to(0, tmp_path)
+        assert wait_for_standby_count(0, tmp_path)
     finally:
-        for pid in of_the_folder(tmp_path):
+        for pid in standby_pids(tmp_path):
             os.kill(pid, signal.SIGKILL)
 
 
@@ -410,14 +414,14 @@ def test_hung_standby_is_killed_to_free_sockets(tmp_path: Path, monkeypatch: pyt
     where = address()
     try:
         daemon = serving(tmp_path, where, DAEMON, "0")
-        (stuck,) = of_the_folder(tmp_path)
+        (stuck,) = standby_pids(tmp_path)
         os.kill(stuck, signal.SIGSTOP)
         daemon.kill()
         daemon.wait()
         daemon.stdin.close()
         daemon.stdout.close()
         ended(serving(tmp_path, where, DAEMON, "0"))
-        assert down_to(0, tmp_path)
+        assert wait_for_standby_count(0, tmp_path)
     finally:
-        for pid in of_the_folder(tmp_path):
+        for pid in standby_pids(tmp_path):
             os.kill(pid, signal.SIGKILL)

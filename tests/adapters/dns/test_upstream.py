@@ -12,16 +12,25 @@ import pytest
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.adapters.dns.upstream import Forwarder, ResolvConf
 from swarmpy.model.dataplane import DnsAnswer
-from tests.adapters.dns.servers import OWN, PORT, Other, address, answering, ask, exchange, texts
+from tests.adapters.dns.servers import (
+    OWN_NETNS,
+    PORT,
+    UpstreamServer,
+    address,
+    answering,
+    ask,
+    exchange,
+    texts,
+)
 from tests.plugins.event_loops import virtual_now
 
 
 @pytest.fixture
 async def others():
-    started: list[Other] = []
+    started: list[UpstreamServer] = []
 
-    async def start(script) -> Other:
-        started.append(await Other(script).start())
+    async def start(script) -> UpstreamServer:
+        started.append(await UpstreamServer(script).start())
         return started[-1]
 
     yield start
@@ -174,7 +183,7 @@ async def test_pending_queries_are_bounded(table, others, resolv_conf) -> None:
     upstream = Forwarder(port=PORT, deadline=60, stagger=60)
     names = NetworkDnsServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
     where = address()
-    await names.serve("n", OWN, [where])
+    await names.serve("n", OWN_NETNS, [where])
     one, two = address(), address()
     waiting = [asyncio.create_task(ask(where, f"a{n}.org", source=one)) for n in range(3)]
     while len(silent.seen) < 3:
@@ -203,8 +212,8 @@ async def test_network_is_limited_to_half_of_pending_queries(table, others, reso
     limits = DnsLimits(pending=12, pending_per_client=2)
     names = NetworkDnsServers(table, resolv_conf=resolv_conf, port=PORT, upstream=upstream, limits=limits)
     greedy, modest = address(), address()
-    await names.serve("greedy", OWN, [greedy])
-    await names.serve("modest", OWN, [modest])
+    await names.serve("greedy", OWN_NETNS, [greedy])
+    await names.serve("modest", OWN_NETNS, [modest])
     waiting = [asyncio.create_task(ask(greedy, f"a{n}.org", source=address())) for n in range(12)]
     async with asyncio.timeout(10):
         while sum(task.done() for task in waiting) < 6 or len(silent.seen) < 6:
@@ -234,7 +243,7 @@ async def test_unresponsive_service_servers_do_not_starve_others(table, others, 
     )
     places = [address() for _ in silent]
     for number, where in enumerate(places):
-        await names.serve(f"n{number}", OWN, [where])
+        await names.serve(f"n{number}", OWN_NETNS, [where])
     waiting = []
     for number, (one, where) in enumerate(zip(silent[:3], places, strict=False)):
         waiting += [
@@ -262,7 +271,7 @@ async def test_stop_does_not_wait_for_upstream(table, others, resolv_conf) -> No
         table, resolv_conf=resolv_conf, port=PORT, upstream=Forwarder(port=PORT, deadline=60)
     )
     where = address()
-    await names.serve("n", OWN, [where])
+    await names.serve("n", OWN_NETNS, [where])
     asking = asyncio.create_task(exchange(where, dns.message.make_query("a.org", "A").to_wire()))
     while not silent.seen:
         await asyncio.sleep(0.01)

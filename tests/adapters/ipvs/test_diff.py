@@ -25,7 +25,7 @@ from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.daemon import BALANCERS, parser
 from swarmpy.ports import NetworkError, Return, SandboxTable, VirtualService
-from tests.contracts.netlab import Lab, call, datagrams, without_syn_retransmits
+from tests.contracts.netlab import Lab, call, udp_socket, without_syn_retransmits
 
 pytestmark = pytest.mark.root
 
@@ -194,7 +194,7 @@ def test_only_packets_to_a_vip_are_marked(lab: Lab) -> None:
     assert print_of == NftMarker().label(wanted)
     run_in_netns(lab.client, libnftables.run, COUNTING)
     for address in ("10.50.0.2", "fd50::2", "10.50.0.11"):
-        with datagrams(lab.client, address, 80) as made:
+        with udp_socket(lab.client, address, 80) as made:
             made.send(b"x")
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with run_in_netns(lab.client, socket.socket, family, socket.SOCK_STREAM) as made:
@@ -212,7 +212,7 @@ def test_vip_without_backends_refuses_connections_and_answers_ping(lab: Lab) -> 
     for vip in (VIPS[0], VIPS[2]):
         with without_syn_retransmits(lab.client), pytest.raises(ConnectionRefusedError):
             call(lab.client, vip, 80)
-        with datagrams(lab.client, vip, 80) as made:
+        with udp_socket(lab.client, vip, 80) as made:
             with pytest.raises((ConnectionRefusedError, PermissionError)):
                 made.send(b"x")
             with pytest.raises(ConnectionRefusedError):

@@ -56,7 +56,7 @@ def listed(mark: int) -> bytes:
     return bytes(4) + netlink.nested(1, about + netlink.attribute(7, bytes(8)))
 
 
-class Forgetful:
+class IncompleteDumpNetlink:
     """A fake IPVS whose dump omits services, as the kernel's does while other namespaces change theirs."""
 
     held: ClassVar[dict[int, bool]] = {}
@@ -93,7 +93,7 @@ class Forgetful:
                 del self.held[mark]
 
 
-class Marked:
+class FakeMarker:
     """A fake PacketMarker with preset VIP numbers."""
 
     def __init__(self, numbers: dict[str, int]) -> None:
@@ -116,11 +116,13 @@ def test_services_omitted_from_dump_are_not_added_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The kernel rejects a duplicate service, which would block updates while other containers change."""
-    balancer, marks = IpvsBalancer(), Marked({VIPS[0]: 1, VIPS[1]: 2})
+    balancer, marks = IpvsBalancer(), FakeMarker({VIPS[0]: 1, VIPS[1]: 2})
     draining = diff.marks_of(VIPS[0], 3)[0]
     known = [mark for vip, number in marks.numbers.items() for mark in diff.marks_of(vip, number)]
-    monkeypatch.setattr(Forgetful, "held", {mark: place % 2 == 0 for place, mark in enumerate(known)})
-    monkeypatch.setattr(kernel, "Netlink", Forgetful)
+    monkeypatch.setattr(
+        IncompleteDumpNetlink, "held", {mark: place % 2 == 0 for place, mark in enumerate(known)}
+    )
+    monkeypatch.setattr(kernel, "Netlink", IncompleteDumpNetlink)
     monkeypatch.setattr(kernel, "_genl_family", lambda: 30)
     monkeypatch.setattr(kernel, "configure", lambda: None)
     monkeypatch.setattr(kernel, "is_configured", lambda: True)
@@ -129,9 +131,9 @@ def test_services_omitted_from_dump_are_not_added_again(
     monkeypatch.setattr(conntrack, "delete_flows", lambda _choose: None)
     table = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in VIPS))
     assert balancer._apply("", table) == balancer._observe("") != ""
-    Forgetful.held[draining] = False  # no longer marked, but has open connections
+    IncompleteDumpNetlink.held[draining] = False  # no longer marked, but has open connections
     more = SandboxTable(services=tuple(VirtualService(vip, ()) for vip in (*VIPS, "10.50.0.4")))
     assert balancer._apply("", more) == balancer._observe("")
     assert diff.without_flags(marks.numbers)["10.50.0.4"] == 4, "a number that is in use is not given away"
     balancer._clear("")
-    assert Forgetful.held.keys() <= {draining}
+    assert IncompleteDumpNetlink.held.keys() <= {draining}

@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = pytest.mark.root
 
-TAKE = """
+SET_NICENESS = """
 import os
 from swarmpy.adapters.linux import priority
 priority.set_niceness(-10)
@@ -32,4 +32,4 @@ def test_autogroup_is_set_only_for_session_leader(own: bool) -> None:
 
     # Empty on a kernel without autogroups, and for processes in the initial session.
     before = said(SHOW)
-    assert said(TAKE + SHOW) == ["-10", *(["-10"] if own and before else before)]
+    assert said(SET_NICENESS + SHOW) == ["-10", *(["-10"] if own and before else before)]

@@ -9,7 +9,14 @@ from typing import Any
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.ports import Disk, RaftMember, RaftRole
-from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, ListMachine, MemDisk, Network
+from tests.adapters.raft.fakes import (
+    FakeClock,
+    FakeEntropy,
+    FakeTransport,
+    ListStateMachine,
+    MemDisk,
+    Network,
+)
 
 FAST = RaftSettings()
 
@@ -20,7 +27,7 @@ class Cluster:
         self.seed = seed
         self.settings = dataclasses.replace(FAST, **settings)
         self.disks: dict[str, MemDisk] = {}
-        self.machines: dict[str, ListMachine] = {}
+        self.machines: dict[str, ListStateMachine] = {}
         self.logs: dict[str, RaftLog] = {}
         self.founders = [RaftMember(n, f"{n}:2377") for n in names]
         self.starts = 0
@@ -35,12 +42,12 @@ class Cluster:
     ) -> RaftLog:
         self.starts += 1
         disk = self.disks.setdefault(name, MemDisk(self.seed + ord(name[0])))
-        machine = self.machines[name] = ListMachine()
+        machine = self.machines[name] = ListStateMachine()
         log = RaftLog(
             name,
             f"{name}:2377",
             disk,
-            FakeWire(self.net, name),
+            FakeTransport(self.net, name),
             FakeClock(),
             FakeEntropy(self.seed * 1000 + self.starts),
             machine,

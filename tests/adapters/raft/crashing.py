@@ -20,14 +20,14 @@ from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.ports import RaftMember
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 
-CROWD = Membership.from_members([RaftMember("m1", "m1:2377")])
+MEMBERSHIP = Membership.from_members([RaftMember("m1", "m1:2377")])
 
 
-class Died(BaseException):
+class SimulatedCrash(BaseException):
     """The simulated process crash; nothing catches it."""
 
 
-class DyingDisk(SimDisk):
+class CrashingDisk(SimDisk):
     """Crashes at crash point `at`, counted from 1. Each operation has one point before it and one after."""
 
     def __init__(self, platter: SimStorage, at: int | None = None) -> None:
@@ -40,7 +40,7 @@ class DyingDisk(SimDisk):
         self.sides += 1
         self.last = f"{what} {path}"
         if self.at is not None and self.sides >= self.at:
-            raise Died(self.last)
+            raise SimulatedCrash(self.last)
 
 
 def killed(platter: SimStorage) -> SimStorage:
@@ -80,7 +80,7 @@ class View:
     """(command, term) of every entry; compacted ones come from the state image."""
 
 
-FIRST = View(0, None, ((BASE_ENTRY[0], 0),))
+INITIAL_VIEW = View(0, None, ((BASE_ENTRY[0], 0),))
 """The view of a new member."""
 
 
@@ -106,7 +106,7 @@ def view_of(image: LogImage, snapshot: Snapshot | None) -> View:
     return View(image.term, image.vote, (*log, *((command, term) for command, _, term in entries)))
 
 
-class Scribe:
+class ScriptedMember:
     """A member reduced to its disk writes.
 
     `acked` is the state that it may have acknowledged; `trying` also includes the write in progress.
@@ -115,7 +115,7 @@ class Scribe:
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
         self.acked = View(0, None, ())
-        self.trying = FIRST
+        self.trying = INITIAL_VIEW
         self.store: LogStore
         self.journal: Journal
         self.snapshot: Snapshot | None
@@ -168,7 +168,7 @@ class Scribe:
     def save(self, index: int, keep: int) -> None:
         """Take a snapshot, then compact the log."""
         log = self.view().log[:index]
-        made = Snapshot(index, log[-1][1], CROWD, image_of(log))
+        made = Snapshot(index, log[-1][1], MEMBERSHIP, image_of(log))
         self.store.save_snapshot(index, made.to_blob())
         self.snapshot = made
         self.journal.compact(index, keep, 1 << 20)
@@ -179,7 +179,7 @@ class Scribe:
         self.elect(self.journal.getCurrentTerm() + 1, None)
         term = self.journal.getCurrentTerm()
         log = tuple((REGULAR + word + b"%d" % number, term) for number in range(index))
-        made = Snapshot(index, term, CROWD, image_of(log))
+        made = Snapshot(index, term, MEMBERSHIP, image_of(log))
         self.trying = View(term, None, log)
         self.store.save_snapshot(index, made.to_blob())
         self.snapshot = made
@@ -187,7 +187,7 @@ class Scribe:
         self.flush()
 
 
-Step = Callable[[Scribe], object]
+Step = Callable[[ScriptedMember], object]
 
 SCRIPT: tuple[Step, ...] = (
     lambda s: s.open(),

@@ -261,7 +261,7 @@ class Network:
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.wires: dict[str, FakeWire] = {}
+        self.wires: dict[str, FakeTransport] = {}
         self.blocked: set[tuple[str, str]] = set()
         self.channels: list[FakeChannel] = []
         self.latency: Callable[[str, str], float] = lambda _a, _b: 0.001
@@ -329,7 +329,7 @@ class Network:
         self.blocked.clear()
 
 
-class FakeWire:
+class FakeTransport:
     def __init__(self, net: Network, node: str) -> None:
         self.net = net
         self.node = node
@@ -381,7 +381,7 @@ class FakeWire:
         pass
 
 
-class ListMachine:
+class ListStateMachine:
     """A state machine that records the entries it applies."""
 
     def __init__(self) -> None:

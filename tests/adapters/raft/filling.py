@@ -15,7 +15,7 @@ import sys
 
 from swarmpy.adapters.raft.errors import DiskError
 from swarmpy.ports import RaftError
-from tests.adapters.raft.one_member import leading, make
+from tests.adapters.raft.one_member import make_log, wait_until_leader
 
 SIZE = "3m"
 BALLAST = 1 << 20
@@ -30,9 +30,9 @@ async def fill(directory: str) -> dict[str, object]:
     for number in range(BALLAST_PIECES):
         with open(f"{directory}/ballast{number}", "wb") as file:
             file.write(bytes(BALLAST))
-    log, machine = make(directory)
+    log, machine = make_log(directory)
     await log.start()
-    await leading(log)
+    await wait_until_leader(log)
     acked: list[bytes] = []
     while log.failure is None:
         word = b"%06d " % len(acked) * 150
@@ -56,15 +56,15 @@ async def fill(directory: str) -> dict[str, object]:
     for number in range(BALLAST_PIECES):
         os.unlink(f"{directory}/ballast{number}")
     await log.start()
-    await leading(log)
+    await wait_until_leader(log)
     held = machine.values()
     assert held[: len(acked)] == acked, "something acknowledged is lost"
     assert len(held) <= len(acked) + 1
     await log.propose(b"after")
     await log.stop()
-    again, second = make(directory)
+    again, second = make_log(directory)
     await again.start()
-    await leading(again)
+    await wait_until_leader(again)
     assert second.values() == [*held, b"after"]
     await again.stop()
     return {

@@ -19,16 +19,16 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from tests.adapters.raft.one_member import leading, make
+from tests.adapters.raft.one_member import make_log, wait_until_leader
 
 WRITERS = 8
 
 
 async def child(directory: str, out: int, first: int, *, bulk: bool) -> None:
     """Open the log, report its contents and write until killed."""
-    log, machine = make(directory, bulk=bulk)
+    log, machine = make_log(directory, bulk=bulk)
     await log.start()
-    await leading(log)
+    await wait_until_leader(log)
     held = [int(word) for word in machine.values()]
     os.write(out, f"held {json.dumps(held)}\n".encode())
     numbers = iter(range(first, 1 << 30))
@@ -71,7 +71,7 @@ def watch(back: int, acks: int, seconds: float, kill: Callable[[], None]) -> lis
     return said[: said.rfind(b"\n") + 1].decode().splitlines()
 
 
-def slay(process: int) -> None:
+def kill_and_wait(process: int) -> None:
     """Send SIGKILL and wait for the process to exit."""
     os.kill(process, signal.SIGKILL)
     os.waitpid(process, 0)
@@ -93,7 +93,7 @@ def main(directory: str, seed: int, rounds: int) -> None:
         acks = rng.randint(1, 250)
         process, back = spawn(directory, sent, bulk=number % 2 == 1)
         moment = rng.uniform(0.0, 0.05) if early else 30.0
-        lines = watch(back, 10**9 if early else acks, moment, partial(slay, process))
+        lines = watch(back, 10**9 if early else acks, moment, partial(kill_and_wait, process))
         if lines:
             opened += 1
             assert lines[0].startswith("held ")
@@ -102,7 +102,7 @@ def main(directory: str, seed: int, rounds: int) -> None:
         acked |= set(said)
         sent = max([sent, *said]) + WRITERS + 1 + 1000  # never reuse numbers that were in flight
     process, back = spawn(directory, sent, bulk=False)
-    lines = watch(back, 2, 30.0, partial(slay, process))
+    lines = watch(back, 2, 30.0, partial(kill_and_wait, process))
     check(json.loads(lines[0][5:]), acked, sent)
     snapshots = len(os.listdir(os.path.join(directory, "raft/snapshot")))
     print(json.dumps({"acked": len(acked), "opened": opened, "snapshots": snapshots}))

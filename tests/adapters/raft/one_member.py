@@ -9,22 +9,22 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.pki.encryption import AesGcmEncryptor
 from swarmpy.ports import RaftMember
-from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeWire, ListMachine, Network
+from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, ListStateMachine, Network
 
 KEY = bytes(range(32))
 SETTINGS = RaftSettings(snapshot_entries=40, keep_entries=10)
 
 
-def make(
+def make_log(
     folder: str | os.PathLike[str], *, bulk: bool = False, disk: FileDisk | None = None, **settings: int
-) -> tuple[RaftLog, ListMachine]:
+) -> tuple[RaftLog, ListStateMachine]:
     """Return an unstarted single-member log and its state machine."""
-    machine = ListMachine()
+    machine = ListStateMachine()
     log = RaftLog(
         "a",
         "a:2377",
         disk or FileDisk(folder),
-        FakeWire(Network(1), "a"),
+        FakeTransport(Network(1), "a"),
         FakeClock(),
         FakeEntropy(1),
         machine,
@@ -36,7 +36,7 @@ def make(
     return log, machine
 
 
-async def leading(log: RaftLog) -> None:
+async def wait_until_leader(log: RaftLog) -> None:
     """Wait until the member is the leader and has applied its whole log."""
     status = log.status()
     while status.role.value != "leader":

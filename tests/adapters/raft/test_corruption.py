@@ -19,18 +19,18 @@ from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import LogStore, RecoveredLog
 from swarmpy.pki.encryption import AesGcmEncryptor
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
-from tests.adapters.raft.crashing import CROWD
+from tests.adapters.raft.crashing import MEMBERSHIP
 
 KEY = bytes(range(32))
-SENTENCE = re.compile(r"[^\n]{40,400}")
+ONE_LINE_ERROR = re.compile(r"[^\n]{40,400}")
 """One line, neither too terse nor a dump."""
 
 
-def words(found: RecoveredLog) -> list[bytes]:
+def entry_values(found: RecoveredLog) -> list[bytes]:
     return [command[1:] for command, index, _ in found.image.entries if index > 1]
 
 
-class Written:
+class WrittenJournal:
     """A journal of `count` entries, one write each, and the file offset of each write."""
 
     def __init__(self, count: int = 4, *, size: int = 40, node: str = "m1") -> None:
@@ -46,7 +46,7 @@ class Written:
             batch = journal.take_batch()
             assert batch is not None
             store.write(batch)
-        self.words = [b"%d " % number * size for number in range(count)]
+        self.entry_values = [b"%d " % number * size for number in range(count)]
 
     def store(self, key: bytes = KEY, node: str = "m1") -> LogStore:
         return LogStore(SimDisk(self.platter), "raft", AesGcmEncryptor(key), node)
@@ -60,26 +60,26 @@ class Written:
     def data(self) -> bytes:
         return SimDisk(self.platter).read(self.path)
 
-    def with_data(self, data: bytes) -> Written:
+    def with_data(self, data: bytes) -> WrittenJournal:
         other = copy.copy(self)
         other.platter = copy.deepcopy(self.platter)
         SimDisk(other.platter).write(self.path, data)
         return other
 
-    def flipped(self, offset: int, mask: int = 0x10) -> Written:
+    def flipped(self, offset: int, mask: int = 0x10) -> WrittenJournal:
         data = bytearray(self.data)
         data[offset] ^= mask
         return self.with_data(bytes(data))
 
 
-def refused(store: LogStore) -> str:
+def open_error(store: LogStore) -> str:
     """Check that opening fails twice with the same one-line error, and return it."""
     with pytest.raises(CorruptError) as first:
         store.open()
     with pytest.raises(CorruptError) as second:
         store.open()
     assert str(first.value) == str(second.value)
-    assert SENTENCE.fullmatch(str(first.value))
+    assert ONE_LINE_ERROR.fullmatch(str(first.value))
     return str(first.value)
 
 
@@ -87,13 +87,13 @@ def refused(store: LogStore) -> str:
 
 
 def test_truncation_at_every_byte_of_last_two_writes(caplog: pytest.LogCaptureFixture) -> None:
-    written = Written(4, size=200)
+    written = WrittenJournal(4, size=200)
     data = written.data
     for cut in range(written.starts[2], len(data)):
         caplog.clear()
         torn = written.with_data(data[:cut])
         whole = sum(1 for start in (*written.starts[1:], len(data)) if start <= cut)
-        assert words(torn.store().open()) == written.words[:whole]
+        assert entry_values(torn.store().open()) == written.entry_values[:whole]
         left_over = cut - [*written.starts, len(data)][whole]
         told = [record for record in caplog.records if "discarding torn" in record.getMessage()]
         assert len(told) == (1 if left_over else 0)
@@ -104,7 +104,7 @@ def test_truncation_at_every_byte_of_last_two_writes(caplog: pytest.LogCaptureFi
 
 def test_tail_with_unwritten_sectors_is_torn(caplog: pytest.LogCaptureFixture) -> None:
     """The file has its new size, but some of the last write's sectors read as zeros: every combination."""
-    written = Written(3, size=900)
+    written = WrittenJournal(3, size=900)
     data, start = written.data, written.starts[-1]
     sectors = (len(data) - start) // 512
     assert sectors >= 4
@@ -114,12 +114,12 @@ def test_tail_with_unwritten_sectors_is_torn(caplog: pytest.LogCaptureFixture) -
             if mask >> sector & 1:
                 torn[start + 512 * sector : start + 512 * (sector + 1)] = bytes(512)
         caplog.clear()
-        assert words(written.with_data(bytes(torn)).store().open()) == written.words[:2]
+        assert entry_values(written.with_data(bytes(torn)).store().open()) == written.entry_values[:2]
         assert "discarding torn" in caplog.text
 
 
 def test_log_continues_in_new_file_after_torn_tail() -> None:
-    written = Written(3)
+    written = WrittenJournal(3)
     torn = written.with_data(written.data[:-100])
     store = torn.store()
     journal = Journal(store.open().image)
@@ -127,7 +127,7 @@ def test_log_continues_in_new_file_after_torn_tail() -> None:
     batch = journal.take_batch()
     assert batch is not None
     store.write(batch)
-    assert words(torn.store().open()) == [*written.words[:2], b"new"]
+    assert entry_values(torn.store().open()) == [*written.entry_values[:2], b"new"]
 
 
 # ---------------------------------------------------------------- corruption
@@ -137,7 +137,7 @@ def test_any_flipped_journal_byte_is_rejected() -> None:
     """Covers the header (magic, length, number, checksums), body and padding of the base, middle and last
     writes.
     """
-    written = Written(4)
+    written = WrittenJournal(4)
     ends = [*written.starts[1:], len(written.data)]
     begin = {"base": (0, written.starts[0])} | {
         f"write {number}": span for number, span in enumerate(zip(written.starts, ends, strict=True))
@@ -146,30 +146,30 @@ def test_any_flipped_journal_byte_is_rejected() -> None:
         header = range(start, start + HEADER_SIZE)
         for offset in (*header, *range(start + HEADER_SIZE, end, 5), end - 1):
             for mask in (0x01, 0x80):
-                message = refused(written.flipped(offset, mask).store())
+                message = open_error(written.flipped(offset, mask).store())
                 assert written.path in message, what
                 assert "rejoin it" in message
 
 
 def test_corrupt_length_is_not_mistaken_for_torn_tail() -> None:
     """A length beyond the end of the file must not discard acknowledged writes."""
-    written = Written(4)
+    written = WrittenJournal(4)
     data = bytearray(written.data)
     struct.pack_into("<I", data, written.starts[1] + 4, 1 << 20)
-    assert "invalid header" in refused(written.with_data(bytes(data)).store())
+    assert "invalid header" in open_error(written.with_data(bytes(data)).store())
 
 
 @pytest.mark.parametrize("size", [512, 4096])
 def test_zeroed_pages_before_complete_write_are_rejected(size: int) -> None:
-    written = Written(6, size=1000)
+    written = WrittenJournal(6, size=1000)
     data = written.data
     for start in range(0, written.starts[-1] - size + 1, size):
         zeroed = data[:start] + bytes(size) + data[start + size :]
-        refused(written.with_data(zeroed).store())
+        open_error(written.with_data(zeroed).store())
 
 
 def test_lost_repeated_or_swapped_write_is_rejected() -> None:
-    written = Written(4)
+    written = WrittenJournal(4)
     data, (a, b, c, d) = written.data, written.starts
     for made in (
         data[:b] + data[c:],
@@ -177,14 +177,14 @@ def test_lost_repeated_or_swapped_write_is_rejected() -> None:
         data[:b] + data[c:d] + data[b:c] + data[d:],
         data[a:],
     ):
-        refused(written.with_data(made).store())
+        open_error(written.with_data(made).store())
 
 
 def test_empty_journal_or_truncated_base_is_rejected() -> None:
-    written = Written(1)
+    written = WrittenJournal(1)
     for size in (0, 1, 23, 24, 100, written.starts[0] - 1):
-        assert "truncated inside its base" in refused(written.with_data(written.data[:size]).store())
-    refused(written.with_data(bytes(len(written.data))).store())
+        assert "truncated inside its base" in open_error(written.with_data(written.data[:size]).store())
+    open_error(written.with_data(bytes(len(written.data))).store())
 
 
 def test_base_missing_its_last_frames_is_rejected() -> None:
@@ -201,37 +201,37 @@ def test_base_missing_its_last_frames_is_rejected() -> None:
     assert len(cuts) >= 2
     for cut in cuts:
         disk.write(f"raft/journal/{name}", data[:cut])
-        refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
+        open_error(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
 
 
 # ---------------------------------------------------------------- foreign files
 
 
 def test_wrong_key_is_reported_as_such() -> None:
-    message = refused(Written(2).store(key=bytes(32)))
+    message = open_error(WrittenJournal(2).store(key=bytes(32)))
     assert "encrypted with a key that this node does not have" in message
     assert "corrupt" not in message
     assert "restore the data key file" in message
 
 
 def test_journal_of_another_manager_is_rejected() -> None:
-    assert "another manager" in refused(Written(2).store(node="m2"))
+    assert "another manager" in open_error(WrittenJournal(2).store(node="m2"))
 
 
 def test_renumbered_journal_is_rejected() -> None:
-    written = Written(2)
+    written = WrittenJournal(2)
     SimDisk(written.platter).rename(written.path, "raft/journal/00000000000000ff.log")
-    assert "was renamed" in refused(written.store())
+    assert "was renamed" in open_error(written.store())
 
 
 def test_unknown_files_are_kept_and_temp_files_removed() -> None:
-    written = Written(2)
+    written = WrittenJournal(2)
     disk = SimDisk(written.platter)
     for name in ("notes", "zzzzzzzzzzzzzzzz.log", "00000000000000000009.log", "00000000000000ff.img"):
         disk.append(f"raft/journal/{name}", b"?")
     disk.append("raft/snapshot/0000000000000009.img.tmp", b"half a snapshot")
     disk.append("raft/journal/00000000000000ff.log.tmp", b"half a journal")
-    assert words(written.store().open()) == written.words
+    assert entry_values(written.store().open()) == written.entry_values
     assert disk.list("raft/snapshot") == []
     assert {"notes", "zzzzzzzzzzzzzzzz.log"} <= set(disk.list("raft/journal"))
     assert not any(name.endswith(".tmp") for name in disk.list("raft/journal"))
@@ -240,12 +240,12 @@ def test_unknown_files_are_kept_and_temp_files_removed() -> None:
 # ---------------------------------------------------------------- snapshots
 
 
-def with_snapshot() -> tuple[Written, str]:
+def with_snapshot() -> tuple[WrittenJournal, str]:
     """Return a journal that starts at, and depends on, the snapshot at index 4 (the first three entries)."""
-    written = Written(4)
+    written = WrittenJournal(4)
     store = written.store()
     image = store.open().image
-    store.save_snapshot(4, Snapshot(4, 1, CROWD, b"the machine" * 100).to_blob())
+    store.save_snapshot(4, Snapshot(4, 1, MEMBERSHIP, b"the machine" * 100).to_blob())
     journal = Journal(image)
     journal.compact(4, 0, 0)
     batch = journal.take_batch()
@@ -260,7 +260,7 @@ def test_any_flipped_snapshot_byte_is_rejected() -> None:
     for offset in (*range(HEADER_SIZE), *range(HEADER_SIZE, len(data), 11), len(data) - 1):
         platter = copy.deepcopy(written.platter)
         platter.flip_bits(path, offset)
-        message = refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
+        message = open_error(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
         assert path in message
 
 
@@ -270,27 +270,27 @@ def test_truncated_empty_or_missing_snapshot_is_rejected() -> None:
     for size in (0, 1, 24, 512, len(data) // 2, len(data) - 1):
         platter = copy.deepcopy(written.platter)
         SimDisk(platter).write(path, data[:size])
-        assert path in refused(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
+        assert path in open_error(LogStore(SimDisk(platter), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).unlink(path)
-    assert "snapshot 4, which the journal depends on, is missing" in refused(written.store())
+    assert "snapshot 4, which the journal depends on, is missing" in open_error(written.store())
 
 
 def test_snapshot_of_another_index_or_manager_is_rejected() -> None:
     written, path = with_snapshot()
     other, _ = with_snapshot()
     unauthenticated = LogStore(SimDisk(other.platter), "raft", AesGcmEncryptor(KEY), "m2")
-    unauthenticated.save_snapshot(4, Snapshot(4, 1, CROWD, b"another machine").to_blob())
+    unauthenticated.save_snapshot(4, Snapshot(4, 1, MEMBERSHIP, b"another machine").to_blob())
     foreign = copy.deepcopy(written.platter)
     SimDisk(foreign).write(path, SimDisk(other.platter).read(path))
-    assert "another manager" in refused(LogStore(SimDisk(foreign), "raft", AesGcmEncryptor(KEY), "m1"))
+    assert "another manager" in open_error(LogStore(SimDisk(foreign), "raft", AesGcmEncryptor(KEY), "m1"))
     SimDisk(written.platter).rename(path, "raft/snapshot/0000000000000005.img")
-    assert "was renamed" in refused(written.store())
+    assert "was renamed" in open_error(written.store())
 
 
 def test_snapshot_replaced_during_lookup_is_not_corruption() -> None:
     """Another thread stores a newer snapshot and removes the old one between the listing and the read."""
     written, path = with_snapshot()
-    newer = Snapshot(5, 1, CROWD, b"newer")
+    newer = Snapshot(5, 1, MEMBERSHIP, b"newer")
 
     class Overtaken(SimDisk):
         def read(self, wanted: str) -> bytes:
@@ -306,4 +306,4 @@ def test_snapshot_replaced_during_lookup_is_not_corruption() -> None:
 def test_snapshot_without_journal_is_rejected() -> None:
     written, _ = with_snapshot()
     SimDisk(written.platter).unlink(written.path)
-    assert "votes are lost" in refused(written.store())
+    assert "votes are lost" in open_error(written.store())

@@ -12,29 +12,37 @@ from functools import cache
 import pytest
 
 from swarmpy.sim.fakes.disk import SimStorage
-from tests.adapters.raft.crashing import SCRIPT, Died, DyingDisk, Scribe, View, killed, power_cuts
+from tests.adapters.raft.crashing import (
+    SCRIPT,
+    CrashingDisk,
+    ScriptedMember,
+    SimulatedCrash,
+    View,
+    killed,
+    power_cuts,
+)
 
 
-def play(disk: DyingDisk) -> Scribe:
+def run_script(disk: CrashingDisk) -> ScriptedMember:
     """Run the script until it ends or the disk crashes."""
-    scribe = Scribe(disk)
+    scribe = ScriptedMember(disk)
     try:
         for step in SCRIPT:
             step(scribe)
-    except Died:
+    except SimulatedCrash:
         pass
     return scribe
 
 
 @cache
-def sides() -> int:
+def count_crash_points() -> int:
     """Return the number of crash points."""
-    disk = DyingDisk(SimStorage("count"))
-    play(disk)
+    disk = CrashingDisk(SimStorage("count"))
+    run_script(disk)
     return disk.sides
 
 
-def check(before: Scribe, after: View, *, where: str) -> None:
+def check(before: ScriptedMember, after: View, *, where: str) -> None:
     """Check that acknowledged state survived, the pending write is atomic, and nothing else appeared."""
     acked, trying = before.acked, before.trying
     assert after.log in (acked.log, trying.log), where
@@ -45,9 +53,9 @@ def check(before: Scribe, after: View, *, where: str) -> None:
     assert after.term >= acked.term, where
 
 
-def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
+def reopen(platter: SimStorage, before: ScriptedMember, *, where: str) -> None:
     """Recover and check the log, then check that it survives a write, a vote and a worst-case power loss."""
-    scribe = Scribe(DyingDisk(platter))
+    scribe = ScriptedMember(CrashingDisk(platter))
     found = scribe.open()
     if not found.fresh:
         check(before, scribe.view(), where=where)
@@ -55,7 +63,7 @@ def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
         assert before.acked.log == (), f"{where}: all is gone"
     scribe.elect(scribe.view().term + 1, "m1")
     scribe.append(b"goes on")
-    again = Scribe(DyingDisk(platter.worst_case_copy()))
+    again = ScriptedMember(CrashingDisk(platter.worst_case_copy()))
     again.open()
     assert again.view() == scribe.acked, f"{where}: and then lost after a second power cut"
 
@@ -63,9 +71,9 @@ def reopen(platter: SimStorage, before: Scribe, *, where: str) -> None:
 @pytest.mark.parametrize("part", range(4))
 def test_crash_at_any_disk_operation_loses_nothing(part: int) -> None:
     seen: set[str] = set()
-    for at in range(1 + part, sides() + 1, 4):
-        disk = DyingDisk(platter := SimStorage("crash"), at)
-        before = play(disk)
+    for at in range(1 + part, count_crash_points() + 1, 4):
+        disk = CrashingDisk(platter := SimStorage("crash"), at)
+        before = run_script(disk)
         assert disk.sides == at
         seen.add(disk.last.split()[1])
         for number, cut in enumerate([killed(platter), *power_cuts(platter)]):
@@ -75,29 +83,29 @@ def test_crash_at_any_disk_operation_loses_nothing(part: int) -> None:
 
 def test_snapshot_rename_is_synced_before_log_depends_on_it() -> None:
     """The process crashes between a snapshot's rename and the directory sync, restarts, then loses power."""
-    for at in range(1, sides() + 1):
-        disk = DyingDisk(platter := SimStorage("crash"), at)
-        before = play(disk)
+    for at in range(1, count_crash_points() + 1):
+        disk = CrashingDisk(platter := SimStorage("crash"), at)
+        before = run_script(disk)
         if not disk.last.startswith("before sync_dir raft/snapshot"):
             continue
-        second = Scribe(DyingDisk(again := killed(platter)))
+        second = ScriptedMember(CrashingDisk(again := killed(platter)))
         second.open()
-        third = Scribe(DyingDisk(again.worst_case_copy()))
+        third = ScriptedMember(CrashingDisk(again.worst_case_copy()))
         third.open()
         check(before, third.view(), where=f"died {disk.last!r}")
 
 
 def test_crash_during_recovery_loses_nothing() -> None:
     """For a sample of first crashes, crash again at every operation of the recovery."""
-    for at in range(1, sides() + 1, 13):
-        first = DyingDisk(platter := SimStorage("crash"), at)
-        before = play(first)
+    for at in range(1, count_crash_points() + 1, 13):
+        first = CrashingDisk(platter := SimStorage("crash"), at)
+        before = run_script(first)
         for second_at in range(1, 40):
-            second = DyingDisk(again := killed(platter), second_at)
+            second = CrashingDisk(again := killed(platter), second_at)
             try:
-                Scribe(second).open()
+                ScriptedMember(second).open()
                 break
-            except Died:
+            except SimulatedCrash:
                 where = f"died {first.last!r}, then {second.last!r}"
                 for cut in (killed(again), *power_cuts(again, seeds=1)):
                     reopen(cut, before, where=where)

@@ -10,15 +10,15 @@ import pytest
 
 from swarmpy.ports import RaftMember
 from tests.adapters.raft.cluster import Cluster
-from tests.adapters.raft.fakes import FakeWire, run_virtual
+from tests.adapters.raft.fakes import FakeTransport, run_virtual
 
 
 def test_stopped_member_is_dialed_about_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     """A channel that is accepted and then closed would count as a success and reset the backoff."""
     dialled: Counter[str] = Counter()
-    dial = FakeWire.open
+    dial = FakeTransport.open
 
-    async def count(self: FakeWire, address: str, *args: Any, **more: Any) -> Any:
+    async def count(self: FakeTransport, address: str, *args: Any, **more: Any) -> Any:
         dialled[address] += 1
         return await dial(self, address, *args, **more)
 
@@ -29,7 +29,7 @@ def test_stopped_member_is_dialed_about_once_a_second(monkeypatch: pytest.Monkey
         log = cluster.logs["c"]
         await log.stop()
         await asyncio.sleep(5)
-        monkeypatch.setattr(FakeWire, "open", count)
+        monkeypatch.setattr(FakeTransport, "open", count)
         await asyncio.sleep(20)
         assert 20 < dialled["c:2377"] < 60, "by two members"
         for name in "ab":

@@ -14,7 +14,7 @@ from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, with_a_st
 MB = 1_000_000
 
 
-class Held:
+class BlockedDisk:
     """A snapshot disk whose jobs block until released."""
 
     def __init__(self, disk: Any) -> None:
@@ -33,7 +33,7 @@ def test_snapshot_installed_after_leader_restart_stops_no_member() -> None:
         straggler = await cluster.start(lost)
         driver = straggler._driver
         assert driver is not None
-        held = Held(driver._snapshot_disk)
+        held = BlockedDisk(driver._snapshot_disk)
         driver._snapshot_disk = held  # type: ignore[assignment]
         async with asyncio.timeout(20):
             while driver.core._preparing_key is None:

@@ -23,7 +23,7 @@ from swarmpy.ports import (
     RaftRole,
 )
 from tests.adapters.raft.cluster import Cluster
-from tests.adapters.raft.fakes import ListMachine, run_virtual
+from tests.adapters.raft.fakes import ListStateMachine, run_virtual
 
 
 def now() -> float:
@@ -573,7 +573,7 @@ def test_late_prevotes_do_not_skip_next_prevote_round() -> None:
         core.tick()
 
     with around:
-        core = Core("a", around, ListMachine(), RaftSettings(), None, on_unreadable=lambda _: None)
+        core = Core("a", around, ListStateMachine(), RaftSettings(), None, on_unreadable=lambda _: None)
         for peer in "bc":
             core.connection_up(peer)
         now_is[0] += 2.1

@@ -18,7 +18,7 @@ from tests.adapters.raft.fakes import MemDisk, run_virtual
 from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, now, with_a_straggler
 
 
-class Slow:
+class SlowDisk:
     """A second disk handle with slow jobs."""
 
     def __init__(self, disk: MemDisk, seconds: float) -> None:
@@ -38,7 +38,7 @@ def driver_of(cluster: Cluster, name: str) -> Driver:
     return driver
 
 
-async def preparing(cluster: Cluster, name: str) -> None:
+async def wait_until_preparing(cluster: Cluster, name: str) -> None:
     """Wait until this member has received a whole snapshot and is preparing it."""
     async with asyncio.timeout(10):
         while driver_of(cluster, name).core._preparing_key is None:
@@ -49,8 +49,8 @@ def test_member_responds_while_preparing_snapshot() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(4)
         tap = Tap(cluster, lost)
-        await cluster.start(lost, bulk=Slow(cluster.disks[lost], 5.0))
-        await preparing(cluster, lost)
+        await cluster.start(lost, bulk=SlowDisk(cluster.disks[lost], 5.0))
+        await wait_until_preparing(cluster, lost)
         status, begin, whole = cluster.logs[leader].status(), now(), tap.sent
         while now() < begin + 4.5:
             assert lost in cluster.logs[leader].status().reachable
@@ -68,8 +68,8 @@ def test_member_responds_while_preparing_snapshot() -> None:
 def test_member_preparing_snapshot_votes_and_follows_new_leader() -> None:
     async def main() -> None:
         cluster, leader, lost = await with_a_straggler(4)
-        await cluster.start(lost, bulk=Slow(cluster.disks[lost], 5.0))
-        await preparing(cluster, lost)
+        await cluster.start(lost, bulk=SlowDisk(cluster.disks[lost], 5.0))
+        await wait_until_preparing(cluster, lost)
         begin = now()
         await cluster.kill(leader)
         new = await cluster.wait_leader(4)

@@ -15,7 +15,7 @@ import pytest
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.ports import AmbiguousError, RaftError
-from tests.adapters.raft.one_member import leading, make
+from tests.adapters.raft.one_member import make_log, wait_until_leader
 
 ROOT = Path(__file__).parents[3]
 
@@ -91,9 +91,9 @@ def test_failed_real_sync_is_never_retried(tmp_path: Path, monkeypatch: pytest.M
 
     async def main() -> None:
         nonlocal broken
-        log, machine = make(tmp_path, snapshot_entries=1000)
+        log, machine = make_log(tmp_path, snapshot_entries=1000)
         await log.start()
-        await leading(log)
+        await wait_until_leader(log)
         await log.propose(b"before")
         broken = True
         with pytest.raises(AmbiguousError):
@@ -109,7 +109,7 @@ def test_failed_real_sync_is_never_retried(tmp_path: Path, monkeypatch: pytest.M
         await log.stop()
         assert len(synced) == count
         await log.start()
-        await leading(log)
+        await wait_until_leader(log)
         await log.propose(b"after")
         assert failed_file not in synced[count:], "the file whose sync failed is left behind"
         assert not (tmp_path / "raft/journal" / failed_file).exists()

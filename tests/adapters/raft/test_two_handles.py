@@ -18,7 +18,7 @@ from swarmpy.adapters.raft.storage.store import LogStore, RecoveredLog
 from swarmpy.daemon import SystemDependencies
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.ports import RaftRole
-from tests.adapters.raft.fakes import FakeWire, ListMachine, Network
+from tests.adapters.raft.fakes import FakeTransport, ListStateMachine, Network
 
 
 class SlowSnapshots:
@@ -45,14 +45,14 @@ def no_threads(machine: pytest.MonkeyPatch) -> None:
     machine.setattr(threading.Thread, "start", start)
 
 
-def a_log(tmp_path: Path) -> RaftLog:
+def make_log(tmp_path: Path) -> RaftLog:
     tools = SystemDependencies(tmp_path, "unix:///nowhere")
-    transport = FakeWire(Network(1), "a")
+    transport = FakeTransport(Network(1), "a")
     log = tools.make_log(
         "a",
         "a:2377",
         transport,
-        ListMachine(),
+        ListStateMachine(),
         PlaintextEncryptor(),
         bootstrap=True,
         on_empty_log=lambda: None,
@@ -62,7 +62,7 @@ def a_log(tmp_path: Path) -> RaftLog:
     return log
 
 
-async def led(log: RaftLog) -> RaftLog:
+async def start_as_leader(log: RaftLog) -> RaftLog:
     await log.start()
     seen = log.status()
     while seen.role is not RaftRole.LEADER:
@@ -72,7 +72,7 @@ async def led(log: RaftLog) -> RaftLog:
 
 async def test_a_slow_snapshot_delays_no_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = SlowSnapshots(monkeypatch)
-    log = await led(a_log(tmp_path))
+    log = await start_as_leader(make_log(tmp_path))
     try:
         for number in range(10):
             await log.propose(b"%d" % number)
@@ -87,7 +87,7 @@ async def test_a_slow_snapshot_delays_no_commit(tmp_path: Path, monkeypatch: pyt
 
 async def test_stop_waits_for_snapshot_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = SlowSnapshots(monkeypatch)
-    log = await led(a_log(tmp_path))
+    log = await start_as_leader(make_log(tmp_path))
     for number in range(10):
         await log.propose(b"%d" % number)
     assert await asyncio.to_thread(slow.begun.wait, 10)
@@ -102,7 +102,7 @@ async def test_stop_waits_for_snapshot_write(tmp_path: Path, monkeypatch: pytest
 
 async def test_deleting_journal_after_stop_frees_its_space(tmp_path: Path) -> None:
     """An open descriptor would hold a demoted manager's disk space until the daemon restarts."""
-    log = await led(a_log(tmp_path))
+    log = await start_as_leader(make_log(tmp_path))
     await log.propose(b"x")
     held = {entry.resolve() for entry in Path("/proc/self/fd").iterdir()}
     assert any(tmp_path in path.parents for path in held)
@@ -124,7 +124,7 @@ async def test_stop_waits_for_cancelled_start(tmp_path: Path, monkeypatch: pytes
         return found
 
     monkeypatch.setattr(LogStore, "open", slowly)
-    log = a_log(tmp_path)
+    log = make_log(tmp_path)
     starting = asyncio.create_task(log.start())
     assert await asyncio.to_thread(begun.wait, 10)
     starting.cancel()
@@ -136,7 +136,7 @@ async def test_stop_waits_for_cancelled_start(tmp_path: Path, monkeypatch: pytes
 
 async def test_running_log_starts_no_new_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the snapshot thread started lazily, a host at its thread limit would stop the log."""
-    log = await led(a_log(tmp_path))
+    log = await start_as_leader(make_log(tmp_path))
     with monkeypatch.context() as machine:
         no_threads(machine)
         for number in range(10):
@@ -167,8 +167,8 @@ def test_log_disk_handles_are_not_shared(tmp_path: Path) -> None:
     log = tools.make_log(
         "a",
         "a:2377",
-        FakeWire(Network(1), "a"),
-        ListMachine(),
+        FakeTransport(Network(1), "a"),
+        ListStateMachine(),
         PlaintextEncryptor(),
         bootstrap=True,
         on_empty_log=lambda: None,

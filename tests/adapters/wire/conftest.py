@@ -32,7 +32,7 @@ class WallClock:
 
 
 @dataclass
-class Town:
+class NodeFactory:
     """Creates node identities and transports; `close` stops every transport."""
 
     authority: CertificateAuthority
@@ -57,7 +57,7 @@ class Town:
     @staticmethod
     def identity_of(authority: CertificateAuthority) -> NodeIdentity:
         """Return a manager identity with the same name under another CA."""
-        return Town(authority).identity("m1")
+        return NodeFactory(authority).identity("m1")
 
     def transport(
         self,
@@ -93,13 +93,13 @@ def authority() -> CertificateAuthority:
 
 
 @pytest.fixture
-async def town(authority: CertificateAuthority) -> AsyncIterator[Town]:
-    made = Town(authority)
+async def town(authority: CertificateAuthority) -> AsyncIterator[NodeFactory]:
+    made = NodeFactory(authority)
     yield made
     await made.close()
 
 
-def at(transport: TlsTransport) -> str:
+def address_of(transport: TlsTransport) -> str:
     return f"127.0.0.1:{transport.port}"
 
 

@@ -26,7 +26,7 @@ from swarmpy.pki.identity import IdentityHolder, bootstrap_context
 from swarmpy.pki.rate_limit import Rate
 from swarmpy.pki.tokens import make_token
 from swarmpy.ports import RemoteError, TransportError
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 from tests.plugins.event_loops import virtual_now
 
 MIB = 1024 * 1024
@@ -42,7 +42,7 @@ def descriptors() -> Iterator[None]:
 
 
 @pytest.fixture
-async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[TlsTransport]:
+async def server(town: NodeFactory, caplog: pytest.LogCaptureFixture) -> AsyncIterator[TlsTransport]:
     """Serve a few methods, and check afterwards that the log is clean."""
     transport = await town.server()
 
@@ -69,7 +69,7 @@ async def server(town: Town, caplog: pytest.LogCaptureFixture) -> AsyncIterator[
 
 
 async def test_peer_disconnects_while_channel_opens(
-    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
+    town: NodeFactory, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An overloaded manager can reach a request after the agent has timed out."""
     known, gone = web.WebSocketResponse.can_prepare, []
@@ -82,15 +82,15 @@ async def test_peer_disconnects_while_channel_opens(
 
     monkeypatch.setattr(web.WebSocketResponse, "can_prepare", can_prepare)
     with pytest.raises(TransportError):
-        await town.transport("m2").open(at(server), "session", {})
+        await town.transport("m2").open(address_of(server), "session", {})
     monkeypatch.undo()
     assert gone
-    await town.transport("m2").call(at(server), "ping", {})
+    await town.transport("m2").call(address_of(server), "ping", {})
 
 
-async def answers(town: Town, transport: TlsTransport, seconds: float = 3.0) -> None:
+async def assert_serves(town: NodeFactory, transport: TlsTransport, seconds: float = 3.0) -> None:
     """Check that a legitimate node is served on a new connection."""
-    await town.transport("m2").call(at(transport), "ping", {}, timeout=seconds)
+    await town.transport("m2").call(address_of(transport), "ping", {}, timeout=seconds)
 
 
 async def plain(transport: TlsTransport, data: bytes = b"") -> asyncio.StreamWriter:
@@ -113,16 +113,16 @@ FIRST_BYTES = {
 
 
 @pytest.mark.usefixtures("descriptors")
-async def test_two_thousand_connections_without_handshake(town: Town, server: TlsTransport) -> None:
+async def test_two_thousand_connections_without_handshake(town: NodeFactory, server: TlsTransport) -> None:
     writers = []
     tracemalloc.start()
     try:
         for n in range(2000):
             writers.append(await plain(server, HELLO))
             if n % 400 == 399:
-                await answers(town, server)
+                await assert_serves(town, server)
         held = tracemalloc.get_traced_memory()[0]
-        await answers(town, server)
+        await assert_serves(town, server)
     finally:
         tracemalloc.stop()
         for writer in writers:
@@ -132,17 +132,19 @@ async def test_two_thousand_connections_without_handshake(town: Town, server: Tl
 
 
 @pytest.mark.parametrize("kind", FIRST_BYTES)
-async def test_non_tls_first_bytes(town: Town, server: TlsTransport, kind: str) -> None:
+async def test_non_tls_first_bytes(town: NodeFactory, server: TlsTransport, kind: str) -> None:
     writers = [await plain(server, FIRST_BYTES[kind]) for _ in range(20)]
-    await answers(town, server)
+    await assert_serves(town, server)
     for writer in writers[::2]:
         writer.close()
-    await answers(town, server)
+    await assert_serves(town, server)
     for writer in writers:
         writer.transport.abort()
 
 
-async def as_node(town: Town, transport: TlsTransport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def as_node(
+    town: NodeFactory, transport: TlsTransport
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     context = IdentityHolder(town.identity("m3")).client_context()
     return await asyncio.open_connection("127.0.0.1", transport.port, ssl=context)
 
@@ -170,15 +172,15 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
-async def test_malformed_http_from_node(town: Town, server: TlsTransport, kind: str) -> None:
+async def test_malformed_http_from_node(town: NodeFactory, server: TlsTransport, kind: str) -> None:
     reader, writer = await as_node(town, server)
     writer.write(REQUESTS[kind])
-    await answers(town, server)
+    await assert_serves(town, server)
     writer.transport.abort()
     with contextlib.suppress(ConnectionError, ssl.SSLError):
         async with asyncio.timeout(5):
             await reader.read()
-    await answers(town, server)
+    await assert_serves(town, server)
 
 
 HANDSHAKE = (
@@ -199,7 +201,7 @@ def frame(data: bytes, head: int = 0x82, length: int | None = None) -> bytes:
     return bytes([head]) + size + bytes(4) + data
 
 
-GREETING = frame(codec.pack([codec.HELLO, {}, 1000]))
+HELLO_FRAME = frame(codec.pack([codec.HELLO, {}, 1000]))
 FRAMES = {
     "no hello": frame(codec.pack([codec.DATA, {}])),
     "hello of a stranger": frame(codec.pack([codec.HELLO, {"node_id": "m9"}, 1000])),
@@ -207,28 +209,28 @@ FRAMES = {
     "text": frame(b"hello", 0x81),
     "no UTF-8": frame(b"\xff\xfe", 0x81),
     "noise": frame(bytes(range(256))),
-    "frame of 16 EiB": GREETING + frame(b"x", length=2**63 - 1),
-    "frame of 1 GiB": GREETING + frame(bytes(10_000), length=2**30),
-    "length with the sign": GREETING + frame(b"", length=2**64 - 1),
-    "not masked": GREETING + b"\x82\x01\x80",
-    "reserved bits": GREETING + frame(b"x", 0xF2),
-    "unknown opcode": GREETING + frame(b"x", 0x83),
-    "ping of 200 bytes": GREETING + frame(bytes(200), 0x89),
-    "a thousand pings": GREETING + frame(b"", 0x89) * 1000,
-    "endless fragments": GREETING + frame(b"x", 0x02) + frame(bytes(60_000), 0x00) * 400,
-    "close with nonsense": GREETING + frame(b"\x00\x01", 0x88),
-    "credit below zero": GREETING + frame(codec.pack([codec.CREDIT, -5])),
-    "credit that is true": GREETING + frame(codec.pack([codec.CREDIT, True])),
-    "accept from the wrong side": GREETING + frame(codec.pack([codec.ACCEPT, 10])),
-    "refusal of nothing": GREETING + frame(codec.pack([codec.REJECT, {}])),
-    "data without end": GREETING + frame(codec.pack([codec.DATA, {"x": bytes(60_000)}])) * 100,
-    "data that is no body": GREETING + frame(codec.pack([codec.DATA, [1, 2]])),
-    "array of 4 G": GREETING + frame(b"\xdd\xff\xff\xff\xff"),
+    "frame of 16 EiB": HELLO_FRAME + frame(b"x", length=2**63 - 1),
+    "frame of 1 GiB": HELLO_FRAME + frame(bytes(10_000), length=2**30),
+    "length with the sign": HELLO_FRAME + frame(b"", length=2**64 - 1),
+    "not masked": HELLO_FRAME + b"\x82\x01\x80",
+    "reserved bits": HELLO_FRAME + frame(b"x", 0xF2),
+    "unknown opcode": HELLO_FRAME + frame(b"x", 0x83),
+    "ping of 200 bytes": HELLO_FRAME + frame(bytes(200), 0x89),
+    "a thousand pings": HELLO_FRAME + frame(b"", 0x89) * 1000,
+    "endless fragments": HELLO_FRAME + frame(b"x", 0x02) + frame(bytes(60_000), 0x00) * 400,
+    "close with nonsense": HELLO_FRAME + frame(b"\x00\x01", 0x88),
+    "credit below zero": HELLO_FRAME + frame(codec.pack([codec.CREDIT, -5])),
+    "credit that is true": HELLO_FRAME + frame(codec.pack([codec.CREDIT, True])),
+    "accept from the wrong side": HELLO_FRAME + frame(codec.pack([codec.ACCEPT, 10])),
+    "refusal of nothing": HELLO_FRAME + frame(codec.pack([codec.REJECT, {}])),
+    "data without end": HELLO_FRAME + frame(codec.pack([codec.DATA, {"x": bytes(60_000)}])) * 100,
+    "data that is no body": HELLO_FRAME + frame(codec.pack([codec.DATA, [1, 2]])),
+    "array of 4 G": HELLO_FRAME + frame(b"\xdd\xff\xff\xff\xff"),
 }
 
 
 @pytest.mark.parametrize("kind", FRAMES)
-async def test_malformed_channel_frames_from_node(town: Town, server: TlsTransport, kind: str) -> None:
+async def test_malformed_channel_frames_from_node(town: NodeFactory, server: TlsTransport, kind: str) -> None:
     """Each is sent both complete and truncated."""
     tracemalloc.start()
     for data in (FRAMES[kind], FRAMES[kind][: len(FRAMES[kind]) // 2]):
@@ -236,16 +238,16 @@ async def test_malformed_channel_frames_from_node(town: Town, server: TlsTranspo
         writer.write(HANDSHAKE)
         assert b" 101 " in await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
         writer.write(data)
-        await answers(town, server)
+        await assert_serves(town, server)
         writer.transport.abort()
     held = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert held < 80 * MIB
-    await answers(town, server)
+    await assert_serves(town, server)
 
 
 @pytest.mark.virtual_time
-async def test_slow_request_bodies_do_not_block_others(town: Town, server: TlsTransport) -> None:
+async def test_slow_request_bodies_do_not_block_others(town: NodeFactory, server: TlsTransport) -> None:
     pairs = [await as_node(town, server) for _ in range(50)]
     for _, writer in pairs:
         writer.write(POST + b"Content-Length: 1000\r\n\r\n")
@@ -253,13 +255,13 @@ async def test_slow_request_bodies_do_not_block_others(town: Town, server: TlsTr
         for _, writer in pairs:
             writer.write(b"\x00")
         started = virtual_now()
-        await answers(town, server)
+        await assert_serves(town, server)
         assert virtual_now() - started < 2
     for _, writer in pairs:
         writer.transport.abort()
 
 
-async def test_per_node_connection_limit(town: Town, caplog: pytest.LogCaptureFixture) -> None:
+async def test_per_node_connection_limit(town: NodeFactory, caplog: pytest.LogCaptureFixture) -> None:
     """Without it, one node could exhaust the connections of each leader in turn."""
     server = await town.server(settings=TransportSettings(max_node_connections=5))
 
@@ -279,7 +281,7 @@ async def test_per_node_connection_limit(town: Town, caplog: pytest.LogCaptureFi
                 with contextlib.suppress(ConnectionError):
                     assert await reader.read() == b""
         assert held() == 5
-        await answers(town, server)
+        await assert_serves(town, server)
         for _, writer in pairs:
             writer.transport.abort()
         while held():
@@ -297,7 +299,7 @@ async def test_per_node_connection_limit(town: Town, caplog: pytest.LogCaptureFi
     ids=["idle", "half a call"],
 )
 async def test_idle_unauthenticated_clients_do_not_block_join(
-    town: Town, server: TlsTransport, said: bytes
+    town: NodeFactory, server: TlsTransport, said: bytes
 ) -> None:
     """Covers clients that send nothing and clients that never finish a request."""
     context = bootstrap_context(town.authority.cert_pem)
@@ -308,22 +310,22 @@ async def test_idle_unauthenticated_clients_do_not_block_join(
     for _, writer in idle:
         writer.write(said)
     await asyncio.sleep(0.1)
-    await bootstrap_call(at(server), town.authority.cert_pem, "join", {})
+    await bootstrap_call(address_of(server), town.authority.cert_pem, "join", {})
     for _, writer in idle:
         writer.transport.abort()
 
 
-async def test_many_hosts_join_at_once_from_one_address(town: Town, server: TlsTransport) -> None:
+async def test_many_hosts_join_at_once_from_one_address(town: NodeFactory, server: TlsTransport) -> None:
     token = make_token(digest(town.authority.cert_pem), os.urandom)
 
     async def join() -> None:
-        bundle = await fetch_bundle(at(server), token, timeout=20)
-        await bootstrap_call(at(server), bundle, "join", {"token": token}, timeout=20)
+        bundle = await fetch_bundle(address_of(server), token, timeout=20)
+        await bootstrap_call(address_of(server), bundle, "join", {"token": token}, timeout=20)
 
     await asyncio.gather(*(join() for _ in range(50)))
 
 
-async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: Town) -> None:
+async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: NodeFactory) -> None:
     settings = TransportSettings(anonymous_rate=Rate(burst=4, per_second=2))
     transport = await town.server(settings=settings)
 
@@ -336,7 +338,7 @@ async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: Tow
     async with dialer.new_session(TransportSettings()) as session:
 
         async def join() -> None:
-            await dialer.post(session, context, at(transport), "join", {}, 5.0)
+            await dialer.post(session, context, address_of(transport), "join", {}, 5.0)
 
         for _ in range(4):
             await join()
@@ -348,13 +350,13 @@ async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: Tow
         assert said.value.data["reason"] == authorization.RATE_LIMITED
         # Unauthorized calls count too, so they cannot be used to bypass the limit.
         with pytest.raises(RemoteError, match="try again"):
-            await dialer.post(session, context, at(transport), "ping", {}, 5.0)
-        frames, release = await dialer.connect(session, context, at(transport), "raft", settings)
+            await dialer.post(session, context, address_of(transport), "ping", {}, 5.0)
+        frames, release = await dialer.connect(session, context, address_of(transport), "raft", settings)
         with pytest.raises(RemoteError, match="try again"):
             await dialer.send_hello(frames, {}, 1000)
         release()
         for _ in range(10):  # nodes are not counted
-            await town.transport("w1", "worker").call(at(transport), "ping", {})
+            await town.transport("w1", "worker").call(address_of(transport), "ping", {})
         await asyncio.sleep(said.value.data["retry_after"])
         await join()
 
@@ -362,7 +364,7 @@ async def test_unauthenticated_calls_are_rate_limited_with_retry_after(town: Tow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_1, ssl.TLSVersion.TLSv1])
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1:DeprecationWarning")
 async def test_old_tls_versions_are_rejected(
-    town: Town, server: TlsTransport, version: ssl.TLSVersion
+    town: NodeFactory, server: TlsTransport, version: ssl.TLSVersion
 ) -> None:
     context = IdentityHolder(town.identity("m2")).client_context()
     context.set_ciphers("ALL:@SECLEVEL=0")
@@ -373,12 +375,12 @@ async def test_old_tls_versions_are_rejected(
         await asyncio.open_connection("127.0.0.1", server.port, ssl=context)
     async with dialer.new_session(TransportSettings()) as session:
         with pytest.raises(aiohttp.ClientConnectionError):
-            await session.post(f"https://{at(server)}/rpc/ping", data=codec.pack({}), ssl=context)
-    await answers(town, server)
+            await session.post(f"https://{address_of(server)}/rpc/ping", data=codec.pack({}), ssl=context)
+    await assert_serves(town, server)
 
 
 async def test_disconnect_before_upgrade_logs_no_traceback(
-    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
+    town: NodeFactory, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opening = server._server._open_channel
     asked = asyncio.Event()
@@ -395,11 +397,11 @@ async def test_disconnect_before_upgrade_logs_no_traceback(
     await asyncio.wait_for(asked.wait(), 5)
     writer.transport.abort()
     monkeypatch.undo()
-    await answers(town, server)
+    await assert_serves(town, server)
 
 
 async def test_failed_tls_connection_does_not_block_revocation(
-    town: Town, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
+    town: NodeFactory, server: TlsTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reading its certificate raises, which must not fail the revoking log entry or skip other
     connections.
@@ -429,4 +431,4 @@ async def test_failed_tls_connection_does_not_block_revocation(
                 assert await reader.read() == b""
     assert failed
     town.revoked.replace((), ())
-    await answers(town, server)
+    await assert_serves(town, server)

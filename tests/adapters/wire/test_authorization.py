@@ -20,7 +20,7 @@ from swarmpy.pki.ca import DAY, CertificateAuthority
 from swarmpy.pki.certs import to_datetime
 from swarmpy.pki.identity import NodeIdentity, _load_key, bootstrap_context
 from swarmpy.ports import RemoteError, TransportError
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 
 GOOD = {"none": "none", "worker": "worker", "manager": "manager"}
 """Credentials that authenticate, and the resulting role."""
@@ -31,7 +31,7 @@ FOREIGN = ("other cluster",)
 EVERY = (*GOOD, *REVOKED, *BROKEN, *FOREIGN)
 
 
-def credentials(town: Town, kind: str, role: str) -> NodeIdentity | None:
+def credentials(town: NodeFactory, kind: str, role: str) -> NodeIdentity | None:
     """Return a caller's identity. Invalid ones get `role`, which the rule would allow."""
     if kind == "none":
         return None
@@ -102,7 +102,7 @@ def forged(
     return NodeIdentity(cert + chain, text, model.bundle_pem)
 
 
-def context_of(town: Town, identity: NodeIdentity | None) -> ssl.SSLContext:
+def context_of(town: NodeFactory, identity: NodeIdentity | None) -> ssl.SSLContext:
     context = bootstrap_context(town.authority.cert_pem)
     if identity is not None:
         _load_key(context, identity)
@@ -113,21 +113,21 @@ async def use(transport: TlsTransport, context: ssl.SSLContext, method: str, kin
     """Call or open `method` with this TLS context, bypassing the client-side checks."""
     async with dialer.new_session(TransportSettings()) as session:
         if kind == "call":
-            await dialer.post(session, context, at(transport), method, {}, 5.0)
+            await dialer.post(session, context, address_of(transport), method, {}, 5.0)
             return
         try:
             frames, release = await dialer.connect(
-                session, context, at(transport), method, TransportSettings()
+                session, context, address_of(transport), method, TransportSettings()
             )
             try:
                 await dialer.send_hello(frames, {}, 1000)
             finally:
                 release()
         except (aiohttp.ClientError, OSError) as error:
-            raise dial_error(at(transport), error, 5.0) from error
+            raise dial_error(address_of(transport), error, 5.0) from error
 
 
-async def serving_everything(town: Town) -> TlsTransport:
+async def serving_everything(town: NodeFactory) -> TlsTransport:
     transport = await town.server("m1")
 
     async def call(peer, body):
@@ -146,7 +146,7 @@ async def serving_everything(town: Town) -> TlsTransport:
 
 @pytest.mark.parametrize("method", sorted(authorization.RULES))
 @pytest.mark.parametrize("kind", EVERY)
-async def test_rule(town: Town, method: str, kind: str) -> None:
+async def test_rule(town: NodeFactory, method: str, kind: str) -> None:
     rule = authorization.RULES[method]
     transport = await serving_everything(town)
     role = "worker" if "worker" in rule.roles else "manager"
@@ -170,10 +170,10 @@ async def test_rule(town: Town, method: str, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["none", "worker", "manager"])
 @pytest.mark.parametrize("path", ["/rpc/", "/rpc/raft", "/rpc/nothing", "/", "/rpc/ping/x", "/rpc/%00"])
-async def test_unlisted_call_is_rejected(town: Town, kind: str, path: str) -> None:
+async def test_unlisted_call_is_rejected(town: NodeFactory, kind: str, path: str) -> None:
     transport = await serving_everything(town)
     context = context_of(town, credentials(town, kind, ""))
-    url = f"https://{at(transport)}{path}"
+    url = f"https://{address_of(transport)}{path}"
     async with (
         dialer.new_session(TransportSettings()) as session,
         session.post(url, data=codec.pack({}), ssl=context) as response,
@@ -184,11 +184,11 @@ async def test_unlisted_call_is_rejected(town: Town, kind: str, path: str) -> No
 
 
 @pytest.mark.parametrize("method", ["nothing", "ping"])
-async def test_unlisted_channel_is_rejected(town: Town, method: str) -> None:
+async def test_unlisted_channel_is_rejected(town: NodeFactory, method: str) -> None:
     transport = await serving_everything(town)
     context = context_of(town, town.identity("m2"))
     async with dialer.new_session(TransportSettings()) as session:
-        url = f"https://{at(transport)}/channel/{method}"
+        url = f"https://{address_of(transport)}/channel/{method}"
         async with session.ws_connect(url, ssl=context) as socket:
             kind, rest = codec.unpack_frame((await socket.receive()).data)
     assert kind == codec.REJECT
@@ -198,21 +198,21 @@ async def test_unlisted_channel_is_rejected(town: Town, method: str) -> None:
 @pytest.mark.parametrize(
     "rule", [rule for rule in authorization.RULES.values() if rule.own_node], ids=lambda r: r.method
 )
-async def test_node_cannot_impersonate_another(town: Town, rule: authorization.Rule) -> None:
+async def test_node_cannot_impersonate_another(town: NodeFactory, rule: authorization.Rule) -> None:
     transport = await serving_everything(town)
     for role in rule.roles:
         client = town.transport("n1", role)
         ask = client.call if rule.kind == "call" else client.open
         for node_id in ("n2", "", None, 1, ["n1"]):
             with pytest.raises(RemoteError, match="only for itself"):
-                await ask(at(transport), rule.method, {"node_id": node_id})
-        await ask(at(transport), rule.method, {"node_id": "n1"})
+                await ask(address_of(transport), rule.method, {"node_id": node_id})
+        await ask(address_of(transport), rule.method, {"node_id": "n1"})
 
 
 @pytest.mark.parametrize(
     "rule", [rule for rule in authorization.RULES.values() if rule.kind == "call"], ids=lambda r: r.method
 )
-async def test_large_bodies_are_rejected(town: Town, rule: authorization.Rule) -> None:
+async def test_large_bodies_are_rejected(town: NodeFactory, rule: authorization.Rule) -> None:
     transport = await serving_everything(town)
     role = "none" if "none" in rule.roles else "manager"
     context = context_of(town, credentials(town, role, ""))
@@ -221,7 +221,7 @@ async def test_large_bodies_are_rejected(town: Town, rule: authorization.Rule) -
     async with dialer.new_session(TransportSettings()) as session:
         for size, status in ((fill - 4, 200), (fill + 64, 400)):
             data = codec.pack({"x": bytes(size)})
-            url = f"https://{at(transport)}/rpc/{rule.method}"
+            url = f"https://{address_of(transport)}/rpc/{rule.method}"
             async with session.post(url, data=io.BytesIO(data), ssl=context) as response:
                 await response.read()
             assert response.status == status
@@ -236,4 +236,4 @@ async def test_large_bodies_are_rejected(town: Town, rule: authorization.Rule) -
         assert error.data == {"reason": authorization.TOO_LARGE}
     if rule.roles != frozenset({"none"}):
         with pytest.raises(RemoteError, match="at most"):
-            await town.transport("m2").call(at(transport), rule.method, {"x": bytes(rule.max_body)})
+            await town.transport("m2").call(address_of(transport), rule.method, {"x": bytes(rule.max_body)})

@@ -13,7 +13,7 @@ from swarmpy.pki.authorization import MIB, REVOKED, RevocationList
 from swarmpy.pki.ca import DAY
 from swarmpy.pki.identity import IdentityHolder
 from swarmpy.ports import RemoteError, TransportError
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 from tests.plugins.event_loops import virtual_now
 
 QUICK = TransportSettings(heartbeat=0.2, window=64 * 1024, close_seconds=0.5)
@@ -31,7 +31,7 @@ async def until(condition, seconds=5.0):
         await asyncio.sleep(0.01)
 
 
-async def test_slow_reader_applies_backpressure_and_stays_connected(town: Town) -> None:
+async def test_slow_reader_applies_backpressure_and_stays_connected(town: NodeFactory) -> None:
     server = await town.server(settings=QUICK)
     sent = 0
     taking = asyncio.Event()
@@ -44,7 +44,7 @@ async def test_slow_reader_applies_backpressure_and_stays_connected(town: Town) 
             got.append((await channel.recv())["n"])
 
     server.on_channel("session", session)
-    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address_of(server), "session", {})
 
     async def send() -> None:
         nonlocal sent
@@ -63,7 +63,7 @@ async def test_slow_reader_applies_backpressure_and_stays_connected(town: Town) 
     assert got == list(range(400))
 
 
-async def test_cancelling_recv_loses_nothing(town: Town) -> None:
+async def test_cancelling_recv_loses_nothing(town: NodeFactory) -> None:
     server = await town.server(settings=QUICK)
 
     async def session(channel, hello):
@@ -72,7 +72,7 @@ async def test_cancelling_recv_loses_nothing(town: Town) -> None:
         await channel.recv()
 
     server.on_channel("session", session)
-    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address_of(server), "session", {})
     got = []
     while len(got) < 300:
         try:
@@ -82,10 +82,10 @@ async def test_cancelling_recv_loses_nothing(town: Town) -> None:
     assert got == list(range(300))
 
 
-async def test_messages_larger_than_window_pass(town: Town) -> None:
+async def test_messages_larger_than_window_pass(town: NodeFactory) -> None:
     server = await town.server()
     server.on_channel("raft", echo)
-    channel = await town.transport("m2").open(at(server), "raft", {})
+    channel = await town.transport("m2").open(address_of(server), "raft", {})
     big = {"x": bytes(12 * 1024 * 1024)}
     for _ in range(2):
         await channel.send(big)
@@ -96,7 +96,7 @@ async def test_messages_larger_than_window_pass(town: Town) -> None:
     assert await channel.recv() == {"x": b"still here"}
 
 
-async def test_worker_send_limit_is_below_receive_limit(town: Town) -> None:
+async def test_worker_send_limit_is_below_receive_limit(town: NodeFactory) -> None:
     """Decoding blocks the leader: 16 MiB of small items from a worker would stall it for seconds."""
     server = await town.server()
     ended = []
@@ -109,7 +109,7 @@ async def test_worker_send_limit_is_below_receive_limit(town: Town) -> None:
             ended.append(str(error))
 
     server.on_channel("session", session)
-    channel = await town.transport("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(address_of(server), "session", {})
     assert len((await channel.recv())["x"]) == 15 * MIB
     with pytest.raises(ValueError, match="exceeds the limit"):
         await channel.send({"x": bytes(5 * MIB)})
@@ -119,7 +119,7 @@ async def test_worker_send_limit_is_below_receive_limit(town: Town) -> None:
     assert "violated the RPC protocol" in ended[0]
 
 
-async def test_message_may_take_longer_than_keepalive_timeout(town: Town, relays) -> None:
+async def test_message_may_take_longer_than_keepalive_timeout(town: NodeFactory, relays) -> None:
     settings = TransportSettings(heartbeat=0.6)
     server = await town.server(settings=settings)
     relay, address = await relays(server)
@@ -131,7 +131,7 @@ async def test_message_may_take_longer_than_keepalive_timeout(town: Town, relays
     assert await channel.recv() == big
 
 
-async def test_peer_paused_for_one_heartbeat_stays_connected(town: Town, relays) -> None:
+async def test_peer_paused_for_one_heartbeat_stays_connected(town: NodeFactory, relays) -> None:
     """A busy leader or a migrating VM can pause. Channels must tolerate the full documented timeout."""
     server = await town.server()
     server.on_channel("raft", echo)
@@ -150,7 +150,7 @@ async def test_peer_paused_for_one_heartbeat_stays_connected(town: Town, relays)
 
 
 @pytest.mark.virtual_time
-async def test_unresponsive_peer_is_detected_by_both_ends(town: Town, relays) -> None:
+async def test_unresponsive_peer_is_detected_by_both_ends(town: NodeFactory, relays) -> None:
     server = await town.server(settings=QUICK)
     relay, address = await relays(server)
     ended = asyncio.Event()
@@ -173,7 +173,7 @@ async def test_unresponsive_peer_is_detected_by_both_ends(town: Town, relays) ->
     assert virtual_now() - started < 1.0
 
 
-async def test_sender_blocked_on_dead_peer_is_released(town: Town, relays) -> None:
+async def test_sender_blocked_on_dead_peer_is_released(town: NodeFactory, relays) -> None:
     settings = TransportSettings(heartbeat=0.2, window=64 * 1024 * 1024)
     server = await town.server(settings=settings)
     server.on_channel("session", echo)
@@ -189,7 +189,7 @@ async def test_sender_blocked_on_dead_peer_is_released(town: Town, relays) -> No
         await asyncio.wait_for(flood(), 3)
 
 
-async def test_abort_on_already_closed_connection(town: Town, monkeypatch) -> None:
+async def test_abort_on_already_closed_connection(town: NodeFactory, monkeypatch) -> None:
     """Emulates the `abort` of Python 3.11.2, which fails in this case."""
 
     def abort(self) -> None:
@@ -199,7 +199,7 @@ async def test_abort_on_already_closed_connection(town: Town, monkeypatch) -> No
     monkeypatch.setattr(sslproto._SSLProtocolTransport, "abort", abort)
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
-    channel = await town.transport("w1", "worker", settings=QUICK).open(at(server), "session", {})
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address_of(server), "session", {})
     for _ in range(2):
         channel._frames.transport.close()
     channel.abort("enough")
@@ -207,7 +207,7 @@ async def test_abort_on_already_closed_connection(town: Town, monkeypatch) -> No
         await channel.recv()
 
 
-async def test_reconnect_after_disconnect(town: Town, relays) -> None:
+async def test_reconnect_after_disconnect(town: NodeFactory, relays) -> None:
     server = await town.server(settings=QUICK)
     server.on_channel("session", echo)
     relay, address = await relays(server)
@@ -223,7 +223,7 @@ async def test_reconnect_after_disconnect(town: Town, relays) -> None:
 
 @pytest.mark.parametrize("by", ["node", "serial", "cut"])
 @pytest.mark.virtual_time
-async def test_removed_node_is_disconnected_within_a_second(town: Town, by: str) -> None:
+async def test_removed_node_is_disconnected_within_a_second(town: NodeFactory, by: str) -> None:
     server = await town.server()
     server.on_channel("session", echo)
 
@@ -235,9 +235,9 @@ async def test_removed_node_is_disconnected_within_a_second(town: Town, by: str)
     # The node itself does not know of its removal.
     client = town.transport("w1", identity=identity, revoked=RevocationList())
     other = town.transport("w2", "worker")
-    channel = await client.open(at(server), "session", {})
-    kept = await other.open(at(server), "session", {})
-    await client.call(at(server), "ping", {})
+    channel = await client.open(address_of(server), "session", {})
+    kept = await other.open(address_of(server), "session", {})
+    await client.call(address_of(server), "ping", {})
     started = virtual_now()
     if by == "node":
         town.revoked.revoke(node_id="w1")
@@ -251,28 +251,31 @@ async def test_removed_node_is_disconnected_within_a_second(town: Town, by: str)
     await kept.send({"n": 1})
     assert await kept.recv() == {"n": 1}
     if by != "cut":
-        for ask in (client.call(at(server), "ping", {}), client.open(at(server), "session", {})):
+        for ask in (
+            client.call(address_of(server), "ping", {}),
+            client.open(address_of(server), "session", {}),
+        ):
             with pytest.raises(RemoteError) as caught:
                 await ask
             assert caught.value.data == {"reason": REVOKED}
     else:
-        await client.call(at(server), "ping", {})
+        await client.call(address_of(server), "ping", {})
 
 
-async def test_channels_to_removed_manager_are_closed_and_rejected(town: Town) -> None:
+async def test_channels_to_removed_manager_are_closed_and_rejected(town: NodeFactory) -> None:
     server = await town.server("m1")
     server.on_channel("raft", echo)
     ours = RevocationList()
     client = town.transport("m2", revoked=ours)
-    channel = await client.open(at(server), "raft", {})
+    channel = await client.open(address_of(server), "raft", {})
     ours.revoke(node_id="m1")
     with pytest.raises(TransportError, match="was removed"):
         await channel.recv()
     with pytest.raises(RemoteError, match="was removed"):
-        await client.open(at(server), "raft", {})
+        await client.open(address_of(server), "raft", {})
 
 
-async def test_renewal_keeps_channels_and_uses_new_certificate(town: Town) -> None:
+async def test_renewal_keeps_channels_and_uses_new_certificate(town: NodeFactory) -> None:
     server_identity = IdentityHolder(town.identity("m1"))
     client_identity = IdentityHolder(town.identity("w1", "worker"))
     from swarmpy.adapters.wire import TlsTransport
@@ -289,12 +292,12 @@ async def test_renewal_keeps_channels_and_uses_new_certificate(town: Town) -> No
         return {}
 
     server.on_call("ping", ping)
-    old = await client.open(at(server), "session", {})
-    await client.call(at(server), "ping", {})
+    old = await client.open(address_of(server), "session", {})
+    await client.call(address_of(server), "ping", {})
     server_identity.swap(town.identity("m1"))
     client_identity.swap(town.identity("w1", "worker"))
-    await client.call(at(server), "ping", {})
-    new = await client.open(at(server), "session", {})
+    await client.call(address_of(server), "ping", {})
+    new = await client.open(address_of(server), "session", {})
     for channel in (old, new):
         await channel.send({"n": 1})
         assert await channel.recv() == {"n": 1}
@@ -302,17 +305,17 @@ async def test_renewal_keeps_channels_and_uses_new_certificate(town: Town) -> No
     assert new.peer.serial == server_identity.certificate.serial != old.peer.serial
 
 
-async def test_an_expired_certificate_ends_its_channels(town: Town) -> None:
+async def test_an_expired_certificate_ends_its_channels(town: NodeFactory) -> None:
     settings = TransportSettings(expiry_check_seconds=0.1)
     server = await town.server(settings=settings)
     server.on_channel("session", echo)
-    channel = await town.transport("w1", "worker").open(at(server), "session", {})
+    channel = await town.transport("w1", "worker").open(address_of(server), "session", {})
     town.clock.offset = 91 * DAY
     with pytest.raises(TransportError):
         await asyncio.wait_for(channel.recv(), 2)
 
 
-async def test_idle_handler_accepts_after_timeout(town: Town) -> None:
+async def test_idle_handler_accepts_after_timeout(town: NodeFactory) -> None:
     server = await town.server(settings=TransportSettings(accept_seconds=0.1))
     go = asyncio.Event()
 
@@ -321,13 +324,13 @@ async def test_idle_handler_accepts_after_timeout(town: Town) -> None:
         await channel.send({"late": True})
 
     server.on_channel("session", session)
-    channel = await town.transport("w1", "worker").open(at(server), "session", {}, timeout=2)
+    channel = await town.transport("w1", "worker").open(address_of(server), "session", {}, timeout=2)
     go.set()
     assert await channel.recv() == {"late": True}
 
 
 @pytest.mark.virtual_time
-async def test_stop_ends_channels_and_handlers(town: Town) -> None:
+async def test_stop_ends_channels_and_handlers(town: NodeFactory) -> None:
     server = await town.server(settings=QUICK)
     cancelled = asyncio.Event()
 
@@ -340,7 +343,7 @@ async def test_stop_ends_channels_and_handlers(town: Town) -> None:
 
     server.on_channel("session", stuck)
     client = town.transport("w1", "worker", settings=QUICK)
-    channel = await client.open(at(server), "session", {})
+    channel = await client.open(address_of(server), "session", {})
     started = virtual_now()
     await server.stop()
     await server.stop()

@@ -23,7 +23,7 @@ from swarmpy.ports import (
     RemoteError,
     TransportError,
 )
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 from tests.plugins.event_loops import virtual_now
 
 
@@ -38,7 +38,7 @@ async def ping(peer, body):
         *("host:-1", "host:²", "h/x:1", "u@h:1", "h?:1", "h#:1"),
     ],
 )
-async def test_malformed_addresses(town: Town, address: str) -> None:
+async def test_malformed_addresses(town: NodeFactory, address: str) -> None:
     client = town.transport("m2")
     for ask in (client.call(address, "ping", {}), client.open(address, "raft", {})):
         with pytest.raises(TransportError, match=r"address|no such host") as caught:
@@ -46,7 +46,7 @@ async def test_malformed_addresses(town: Town, address: str) -> None:
         assert "\n" not in str(caught.value)
 
 
-async def test_connection_refused(town: Town) -> None:
+async def test_connection_refused(town: NodeFactory) -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{bound.getsockname()[1]}"
@@ -58,13 +58,13 @@ async def test_connection_refused(town: Town) -> None:
                 await ask
 
 
-async def test_no_such_host(town: Town) -> None:
+async def test_no_such_host(town: NodeFactory) -> None:
     with pytest.raises(TransportError, match="no such host"):
         await town.transport("m2").call("nowhere.invalid:2377", "ping", {})
 
 
 @pytest.mark.virtual_time
-async def test_unresponsive_server_times_out(town: Town, relays) -> None:
+async def test_unresponsive_server_times_out(town: NodeFactory, relays) -> None:
     server = await town.server()
     relay, address = await relays(server)
     relay.deafen()
@@ -76,7 +76,7 @@ async def test_unresponsive_server_times_out(town: Town, relays) -> None:
         assert virtual_now() - started < 1
 
 
-async def test_slow_handler_times_out_and_transport_still_works(town: Town) -> None:
+async def test_slow_handler_times_out_and_transport_still_works(town: NodeFactory) -> None:
     server = await town.server()
     slow = asyncio.Event()
 
@@ -88,12 +88,12 @@ async def test_slow_handler_times_out_and_transport_still_works(town: Town) -> N
     server.on_call("ping", handler)
     client = town.transport("m2")
     with pytest.raises(TransportError, match="did not respond"):
-        await client.call(at(server), "ping", {"slow": True}, timeout=0.1)
-    await client.call(at(server), "ping", {})
+        await client.call(address_of(server), "ping", {"slow": True}, timeout=0.1)
+    await client.call(address_of(server), "ping", {})
     slow.set()
 
 
-async def test_a_server_without_tls(town: Town) -> None:
+async def test_a_server_without_tls(town: NodeFactory) -> None:
     async def plain(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(10)
         writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
@@ -107,7 +107,7 @@ async def test_a_server_without_tls(town: Town) -> None:
     await server.wait_closed()
 
 
-async def test_dialling_a_worker_as_a_manager_sends_nothing(town: Town) -> None:
+async def test_dialling_a_worker_as_a_manager_sends_nothing(town: NodeFactory) -> None:
     worker = town.transport("w1", "worker")
     await worker.start("127.0.0.1:0")
     called = []
@@ -118,11 +118,11 @@ async def test_dialling_a_worker_as_a_manager_sends_nothing(town: Town) -> None:
 
     worker.on_call("control.submit", handler)
     with pytest.raises(TransportError, match="node w1 is a worker, not a manager"):
-        await town.transport("m2").call(at(worker), "control.submit", {"secret": 1})
+        await town.transport("m2").call(address_of(worker), "control.submit", {"secret": 1})
     assert called == []
 
 
-async def test_dialling_another_cluster(town: Town) -> None:
+async def test_dialling_another_cluster(town: NodeFactory) -> None:
     foreign = CertificateAuthority.create(time.time_ns())
     same_ca = TlsTransport(IdentityHolder(town.identity("m1", cluster="c2")), town.clock)
     other_ca = TlsTransport(IdentityHolder(town.identity_of(foreign)), town.clock)
@@ -130,17 +130,17 @@ async def test_dialling_another_cluster(town: Town) -> None:
     for server, reason in ((same_ca, "belongs to cluster c2"), (other_ca, "self.signed|unable to get")):
         await server.start("127.0.0.1:0")
         with pytest.raises(TransportError, match=f"not a manager of this cluster: .*({reason})"):
-            await town.transport("m2").call(at(server), "ping", {})
+            await town.transport("m2").call(address_of(server), "ping", {})
 
 
-async def test_own_expired_certificate_is_reported(town: Town) -> None:
+async def test_own_expired_certificate_is_reported(town: NodeFactory) -> None:
     server = await town.server()
     server.on_call("ping", ping)
     client = town.transport("m2", identity=town.identity("m2", age=91 * DAY))
     with pytest.raises(TransportError, match=r"cannot connect to other nodes.*expired"):
-        await client.call(at(server), "ping", {})
+        await client.call(address_of(server), "ping", {})
     with pytest.raises(TransportError, match=r"cannot connect to other nodes.*expired"):
-        await client.open(at(server), "raft", {})
+        await client.open(address_of(server), "raft", {})
 
 
 @pytest.mark.parametrize(("error", "code", "data"), [
@@ -149,7 +149,7 @@ async def test_own_expired_certificate_is_reported(town: Town) -> None:
     (AmbiguousError("lost it"), "Ambiguous", {"reason": "ambiguous"}),
     (NoQuorumError("alone"), "Unavailable", {"reason": "no_quorum"}),
 ])  # fmt: skip
-async def test_expected_exceptions_reach_caller(town: Town, error, code, data) -> None:
+async def test_expected_exceptions_reach_caller(town: NodeFactory, error, code, data) -> None:
     server = await town.server()
 
     async def handler(*args):
@@ -158,14 +158,14 @@ async def test_expected_exceptions_reach_caller(town: Town, error, code, data) -
     server.on_call("ping", handler)
     server.on_channel("session", handler)
     client = town.transport("m2")
-    for ask in (client.call(at(server), "ping", {}), client.open(at(server), "session", {})):
+    for ask in (client.call(address_of(server), "ping", {}), client.open(address_of(server), "session", {})):
         with pytest.raises(RemoteError) as caught:
             await ask
         assert (caught.value.code, caught.value.message) == (code, str(error))
         assert caught.value.data == data
 
 
-async def test_unexpected_exceptions_are_not_leaked(town: Town, caplog) -> None:
+async def test_unexpected_exceptions_are_not_leaked(town: NodeFactory, caplog) -> None:
     server = await town.server()
 
     async def handler(*args):
@@ -179,8 +179,8 @@ async def test_unexpected_exceptions_are_not_leaked(town: Town, caplog) -> None:
     server.on_channel("session", handler)
     client = town.transport("m2")
     with caplog.at_level(logging.ERROR):
-        for ask in (client.call(at(server), "ping", {}), client.call(at(server), "cluster.managers", {}),
-                    client.open(at(server), "session", {})):  # fmt: skip
+        for ask in (client.call(address_of(server), "ping", {}), client.call(address_of(server), "cluster.managers", {}),
+                    client.open(address_of(server), "session", {})):  # fmt: skip
             with pytest.raises(RemoteError, match="internal error") as caught:
                 await ask
             assert caught.value.code == "Internal"
@@ -188,10 +188,10 @@ async def test_unexpected_exceptions_are_not_leaked(town: Town, caplog) -> None:
     assert "secret-path" in caplog.text
 
 
-async def test_a_method_without_handler(town: Town) -> None:
+async def test_a_method_without_handler(town: NodeFactory) -> None:
     server = await town.server()
     client = town.transport("m2")
-    for ask in (client.call(at(server), "ping", {}), client.open(at(server), "session", {})):
+    for ask in (client.call(address_of(server), "ping", {}), client.open(address_of(server), "session", {})):
         with pytest.raises(RemoteError, match="does not serve") as caught:
             await ask
         assert caught.value.code == "Unavailable"
@@ -199,13 +199,13 @@ async def test_a_method_without_handler(town: Town) -> None:
         with pytest.raises(ValueError, match="table"):
             server.on_call(wrong, ping)
         with pytest.raises(ValueError, match="table"):
-            await client.call(at(server), wrong, {})
+            await client.call(address_of(server), wrong, {})
 
 
-async def test_listen_errors(town: Town) -> None:
+async def test_listen_errors(town: NodeFactory) -> None:
     server = await town.server()
     for listen, reason in (
-        (at(server), "the port is in use"),
+        (address_of(server), "the port is in use"),
         ("203.0.113.7:0", "no interface on this host"),
         ("nowhere.invalid:1", "no such host"),
         ("2377", "invalid address"),
@@ -217,7 +217,7 @@ async def test_listen_errors(town: Town) -> None:
 
 
 @pytest.mark.parametrize("listen", ["localhost:0", "[::1]:0", "0.0.0.0:0", ":0"])
-async def test_listen_address_forms(town: Town, listen: str) -> None:
+async def test_listen_address_forms(town: NodeFactory, listen: str) -> None:
     server = town.transport("m1")
     await server.start(listen)
     server.on_call("ping", ping)
@@ -225,12 +225,12 @@ async def test_listen_address_forms(town: Town, listen: str) -> None:
     await town.transport("m2").call(f"{host}:{server.port}", "ping", {})
 
 
-async def test_port_is_reusable_immediately(town: Town) -> None:
+async def test_port_is_reusable_immediately(town: NodeFactory) -> None:
     server = await town.server("m1")
     server.on_call("ping", ping)
     client = town.transport("m2")
-    await client.call(at(server), "ping", {})
-    address = at(server)
+    await client.call(address_of(server), "ping", {})
+    address = address_of(server)
     await server.stop()
     again = town.transport("m1")
     await again.start(address)
@@ -238,7 +238,7 @@ async def test_port_is_reusable_immediately(town: Town) -> None:
     await client.call(address, "ping", {})
 
 
-async def test_bootstrap_without_certificate(town: Town) -> None:
+async def test_bootstrap_without_certificate(town: NodeFactory) -> None:
     server = await town.server()
     root = town.authority.cert_pem
     asked = []
@@ -254,30 +254,30 @@ async def test_bootstrap_without_certificate(town: Town) -> None:
     server.on_call("ca.bundle", bundle)
     server.on_call("join", join)
     token = make_token(digest(root))
-    fetched = await fetch_bundle(at(server), token)
+    fetched = await fetch_bundle(address_of(server), token)
     assert fetched == root
-    assert await bootstrap_call(at(server), fetched, "join", {"token": token}) == {"node_id": "n9"}
+    assert await bootstrap_call(address_of(server), fetched, "join", {"token": token}) == {"node_id": "n9"}
     assert asked == [("", {"token": token})]
     with pytest.raises(WrongClusterError, match="another cluster"):
-        await fetch_bundle(at(server), make_token(bytes(32)))
+        await fetch_bundle(address_of(server), make_token(bytes(32)))
     with pytest.raises(TokenError, match="invalid join token"):
-        await fetch_bundle(at(server), "SWMTKN-1-x")
+        await fetch_bundle(address_of(server), "SWMTKN-1-x")
     with pytest.raises(TransportError, match="connection refused by"):
         await fetch_bundle("127.0.0.1:1", token)
     foreign = CertificateAuthority.create(time.time_ns()).cert_pem
     with pytest.raises(TransportError, match="not a manager of this cluster"):
-        await bootstrap_call(at(server), foreign, "join", {"token": token})
+        await bootstrap_call(address_of(server), foreign, "join", {"token": token})
     with pytest.raises(RemoteError, match="requires a certificate"):
-        await bootstrap_call(at(server), fetched, "ping", {})
+        await bootstrap_call(address_of(server), fetched, "ping", {})
     worker = town.transport("w1", "worker")
     await worker.start("127.0.0.1:0")
     with pytest.raises(TransportError, match="is a worker"):
-        await bootstrap_call(at(worker), fetched, "join", {"token": token})
+        await bootstrap_call(address_of(worker), fetched, "join", {"token": token})
     assert len(asked) == 1
 
 
 @pytest.mark.virtual_time
-async def test_unauthenticated_connections_are_limited_and_expire(town: Town) -> None:
+async def test_unauthenticated_connections_are_limited_and_expire(town: NodeFactory) -> None:
     settings = TransportSettings(max_anonymous=3, anonymous_seconds=0.5)
     server = await town.server(settings=settings)
     server.on_call("ping", ping)
@@ -288,7 +288,7 @@ async def test_unauthenticated_connections_are_limited_and_expire(town: Town) ->
     with contextlib.suppress(ConnectionError):
         assert await asyncio.wait_for(reader.read(), 1) == b""
     # They do not block nodes that have a certificate.
-    await town.transport("m2").call(at(server), "ping", {})
+    await town.transport("m2").call(address_of(server), "ping", {})
     started = virtual_now()
     for quiet, _ in idle:
         with contextlib.suppress(ConnectionError):
@@ -298,7 +298,7 @@ async def test_unauthenticated_connections_are_limited_and_expire(town: Town) ->
         writer.transport.abort()
 
 
-async def test_stalled_handshake_times_out(town: Town) -> None:
+async def test_stalled_handshake_times_out(town: NodeFactory) -> None:
     settings = TransportSettings(max_handshakes=2, handshake_seconds=0.3)
     server = await town.server(settings=settings)
     server.on_call("ping", ping)
@@ -306,10 +306,10 @@ async def test_stalled_handshake_times_out(town: Town) -> None:
     for reader, writer in quiet:
         assert await asyncio.wait_for(reader.read(), 2) == b""
         writer.transport.abort()
-    await town.transport("m2").call(at(server), "ping", {})
+    await town.transport("m2").call(address_of(server), "ping", {})
 
 
-async def test_stalled_body_is_rejected(town: Town) -> None:
+async def test_stalled_body_is_rejected(town: NodeFactory) -> None:
     server = await town.server(settings=TransportSettings(body_seconds=0.2))
     server.on_call("ping", ping)
     context = IdentityHolder(town.identity("m2")).client_context()
@@ -320,7 +320,7 @@ async def test_stalled_body_is_rejected(town: Town) -> None:
     writer.transport.abort()
 
 
-async def test_compressed_bodies_are_not_decompressed(town: Town) -> None:
+async def test_compressed_bodies_are_not_decompressed(town: NodeFactory) -> None:
     import zlib
 
     server = await town.server()
@@ -329,14 +329,14 @@ async def test_compressed_bodies_are_not_decompressed(town: Town) -> None:
     data = zlib.compress(codec.pack({"x": bytes(500)}))
     async with (
         dialer.new_session(TransportSettings()) as session,
-        session.post(f"https://{at(server)}/rpc/ping", data=data, ssl=context,
+        session.post(f"https://{address_of(server)}/rpc/ping", data=data, ssl=context,
                      headers={"Content-Encoding": "deflate"}) as response,
     ):  # fmt: skip
         error = codec.error_from_body(codec.unpack_body(await response.read()))
     assert error.data == {"reason": "bad_request"}
 
 
-async def test_reply_above_size_limit(town: Town, caplog) -> None:
+async def test_reply_above_size_limit(town: NodeFactory, caplog) -> None:
     server = await town.server()
 
     async def handler(peer, body):
@@ -344,4 +344,4 @@ async def test_reply_above_size_limit(town: Town, caplog) -> None:
 
     server.on_call("ping", handler)
     with caplog.at_level(logging.ERROR), pytest.raises(RemoteError, match="too large to send"):
-        await town.transport("m2").call(at(server), "ping", {})
+        await town.transport("m2").call(address_of(server), "ping", {})

@@ -23,10 +23,10 @@ from swarmpy.pki.tokens import make_token
 from swarmpy.ports import RemoteError
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
-from tests.adapters.wire.conftest import CLUSTER, Town, at
+from tests.adapters.wire.conftest import CLUSTER, NodeFactory, address_of
 
 
-class Dice:
+class FakeEntropy:
     def token(self, size: int) -> bytes:
         return time.monotonic_ns().to_bytes(size, "big")
 
@@ -37,12 +37,12 @@ class Dice:
 class Leader:
     """The certificate service behind a real listener; `commands` holds what it committed."""
 
-    def __init__(self, town: Town, transport: TlsTransport) -> None:
+    def __init__(self, town: NodeFactory, transport: TlsTransport) -> None:
         self.authority = town.authority
         self.commands: list[AnyCommand] = []
         self.nodes: list[Node] = []
         self.tokens = {role: make_token(town.authority.digest()) for role in ("worker", "manager")}
-        self.at = at(transport)
+        self.at = address_of(transport)
         service = CertificateService(self._submit, self._state, town.clock)
         transport.on_call("join", service.join)
         transport.on_call("ca.bundle", self._bundle)
@@ -71,7 +71,7 @@ class Leader:
 
 
 @pytest.fixture
-async def leader(town: Town) -> Leader:
+async def leader(town: NodeFactory) -> Leader:
     return Leader(town, await town.server())
 
 

@@ -25,10 +25,10 @@ from swarmpy.pki.identity import (
     server_context,
 )
 from swarmpy.ports import RemoteError, TransportError
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 
 
-def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ssl.SSLContext:
+def with_default_curves(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ssl.SSLContext:
     """Return the equivalent context with OpenSSL's default curves."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -40,7 +40,7 @@ def as_before(made: ssl.SSLContext, identity: NodeIdentity, protocol: int) -> ss
     return context
 
 
-def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
     """Perform a TLS handshake. Raise `SSLError` on failure."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     left = [client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)]
@@ -52,33 +52,33 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
     assert not left
 
 
-def test_curve_negotiation_with_older_nodes(town: Town) -> None:
+def test_curve_negotiation_with_older_nodes(town: NodeFactory) -> None:
     one, two = town.identity("m1"), town.identity("m2")
     client, server = client_context(one), server_context(two)
-    older_client = as_before(client, one, ssl.PROTOCOL_TLS_CLIENT)
-    older_server = as_before(server, two, ssl.PROTOCOL_TLS_SERVER)
+    older_client = with_default_curves(client, one, ssl.PROTOCOL_TLS_CLIENT)
+    older_server = with_default_curves(server, two, ssl.PROTOCOL_TLS_SERVER)
     for pair in ((client, server), (older_client, server), (client, older_server)):
-        shake_hands(*pair)
+        handshake(*pair)
     older_client.set_ecdh_curve("secp384r1")  # as the only curve, unlike any real node
     with pytest.raises(ssl.SSLError):
-        shake_hands(older_client, server)
+        handshake(older_client, server)
 
 
 SIZES = (0, 1, 100, 125, 126, 65_000, 70_000, 3_000_000)
 
 
-def older(town: Town, node_id: str) -> ssl.SSLContext:
+def older_context(town: NodeFactory, node_id: str) -> ssl.SSLContext:
     return IdentityHolder(town.identity(node_id)).client_context()
 
 
-async def heard(socket: aiohttp.ClientWebSocketResponse) -> bytes:
+async def next_frame(socket: aiohttp.ClientWebSocketResponse) -> bytes:
     """Return the next frame that is not a credit frame."""
     while codec.unpack_frame(said := await socket.receive_bytes())[0] == codec.CREDIT:
         continue
     return said
 
 
-async def test_an_older_client(town: Town) -> None:
+async def test_an_older_client(town: NodeFactory) -> None:
     server = await town.server(settings=TransportSettings(heartbeat=0.5))
 
     async def echo(channel, hello):
@@ -90,7 +90,7 @@ async def test_an_older_client(town: Town) -> None:
     async with (
         dialer.new_session(TransportSettings()) as session,
         session.ws_connect(
-            f"https://{at(server)}/channel/raft", ssl=older(town, "m2"), heartbeat=0.5
+            f"https://{address_of(server)}/channel/raft", ssl=older_context(town, "m2"), heartbeat=0.5
         ) as socket,
     ):
         await socket.send_bytes(codec.pack([codec.HELLO, {"from": "m2"}, 1 << 24]))
@@ -99,15 +99,15 @@ async def test_an_older_client(town: Town) -> None:
         for size in SIZES:
             frame = codec.pack([codec.DATA, {"x": bytes(range(256)) * (size // 256) + b"y" * (size % 256)}])
             await socket.send_bytes(frame)
-            assert await heard(socket) == frame
-        hearing = asyncio.create_task(heard(socket))
+            assert await next_frame(socket) == frame
+        hearing = asyncio.create_task(next_frame(socket))
         await asyncio.sleep(1.0)  # longer than either side's keepalive timeout
         await socket.send_bytes(frame)
         assert await hearing == frame
 
 
 @pytest.fixture
-async def older_server(town: Town) -> AsyncIterator[str]:
+async def older_server(town: NodeFactory) -> AsyncIterator[str]:
     """Serve a channel that rejects workers before their hello and echoes managers' messages."""
 
     async def serve(request: web.BaseRequest) -> web.StreamResponse:
@@ -132,7 +132,7 @@ async def older_server(town: Town) -> AsyncIterator[str]:
     server.close()
 
 
-async def test_an_older_server(town: Town, older_server: str) -> None:
+async def test_an_older_server(town: NodeFactory, older_server: str) -> None:
     client = town.transport("m2", settings=TransportSettings(heartbeat=0.5))
     channel = await client.open(older_server, "raft", {})
     for size in SIZES:
@@ -147,7 +147,7 @@ async def test_an_older_server(town: Town, older_server: str) -> None:
         await channel.recv()
 
 
-async def test_rejection_in_same_packet_as_upgrade(town: Town, older_server: str) -> None:
+async def test_rejection_in_same_packet_as_upgrade(town: NodeFactory, older_server: str) -> None:
     for _ in range(20):
         with pytest.raises(RemoteError, match="was removed") as refused:
             await town.transport("w1", "worker").open(older_server, "session", {})

@@ -13,10 +13,10 @@ from swarmpy.agent import session as agent_session
 from swarmpy.agent.session import Session
 from swarmpy.model import messages as m
 from swarmpy.model.objects import NodeDescription
-from tests.adapters.wire.conftest import Town, at
+from tests.adapters.wire.conftest import NodeFactory, address_of
 
 
-class Dice:
+class FakeEntropy:
     """Entropy that keeps the order of manager addresses but randomizes delays."""
 
     def token(self, size: int) -> bytes:
@@ -26,7 +26,7 @@ class Dice:
         return low if low == 0 else random.uniform(low, high)
 
 
-async def leading(town: Town, name: str, started: asyncio.Event) -> str:
+async def start_leader(town: NodeFactory, name: str, started: asyncio.Event) -> str:
     """Start a manager that serves sessions, and return its address."""
     transport = await town.server(name)
 
@@ -38,19 +38,26 @@ async def leading(town: Town, name: str, started: asyncio.Event) -> str:
             await channel.send(m.to_body(m.StatusAck(number=0)))
 
     transport.on_channel("session", serve)
-    return at(transport)
+    return address_of(transport)
 
 
-def session_of(town: Town, addresses: list[str]) -> Session:
+def session_of(town: NodeFactory, addresses: list[str]) -> Session:
     managers = [(f"m{n}", address) for n, address in enumerate(addresses)]
     transport = town.transport("w1", "worker")
     return Session(
-        "w1", transport, Dice(), managers, lambda: "10.0.0.9", NodeDescription, lambda message: None, list
+        "w1",
+        transport,
+        FakeEntropy(),
+        managers,
+        lambda: "10.0.0.9",
+        NodeDescription,
+        lambda message: None,
+        list,
     )
 
 
 @pytest.mark.parametrize("hole", ["no answer to SYN", "no answer to TLS"])
-async def test_dead_manager_costs_one_dial(town: Town, hole: str) -> None:
+async def test_dead_manager_costs_one_dial(town: NodeFactory, hole: str) -> None:
     started = asyncio.Event()
     with socket.socket() as listening, socket.socket() as filler:
         listening.bind(("127.0.0.1", 0))
@@ -59,7 +66,7 @@ async def test_dead_manager_costs_one_dial(town: Town, hole: str) -> None:
             # With a full backlog the kernel drops further SYNs, like a dead host.
             filler.connect(listening.getsockname())
         silent = f"127.0.0.1:{listening.getsockname()[1]}"
-        session = session_of(town, [silent, await leading(town, "m2", started)])
+        session = session_of(town, [silent, await start_leader(town, "m2", started)])
         start = time.monotonic()
         running = asyncio.create_task(session.run())
         await asyncio.wait_for(started.wait(), agent_session.DIAL_TIMEOUT + 3)
@@ -68,14 +75,14 @@ async def test_dead_manager_costs_one_dial(town: Town, hole: str) -> None:
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_agent_leaves_unresponsive_manager(town: Town, relays) -> None:
+async def test_agent_leaves_unresponsive_manager(town: NodeFactory, relays) -> None:
     first, second = asyncio.Event(), asyncio.Event()
-    await leading(town, "m1", first)
+    await start_leader(town, "m1", first)
     relay, address = await relays(town.wires[0])
     session = session_of(town, [address])
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(first.wait(), 5)
-    session.managers = [("m1", address), ("m2", await leading(town, "m2", second))]
+    session.managers = [("m1", address), ("m2", await start_leader(town, "m2", second))]
     relay.deafen()
     # Three missed heartbeats, at most one dial to the unresponsive manager, and the delay between.
     await asyncio.wait_for(
@@ -85,10 +92,10 @@ async def test_agent_leaves_unresponsive_manager(town: Town, relays) -> None:
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_agent_reconnects_after_address_change_before_marked_down(town: Town, relays) -> None:
+async def test_agent_reconnects_after_address_change_before_marked_down(town: NodeFactory, relays) -> None:
     """Its connections die silently. It must neither wait for the heartbeat timeout nor reuse a pooled one."""
     started = asyncio.Event()
-    await leading(town, "m1", started)
+    await start_leader(town, "m1", started)
     town.wires[0].on_call("ping", lambda peer, body: asyncio.sleep(0, {}))
     relay, address = await relays(town.wires[0])
     session = session_of(town, [address])
@@ -107,7 +114,7 @@ async def test_agent_reconnects_after_address_change_before_marked_down(town: To
     await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_new_session_uses_new_leaders_heartbeat_interval(town: Town) -> None:
+async def test_new_session_uses_new_leaders_heartbeat_interval(town: NodeFactory) -> None:
     """Using the previous leader's longer interval would get a reconnected node marked down."""
     beats: asyncio.Queue[float] = asyncio.Queue()
     transport = await town.server("m1")
@@ -123,7 +130,7 @@ async def test_new_session_uses_new_leaders_heartbeat_interval(town: Town) -> No
         beats.put_nowait(time.monotonic())
 
     transport.on_channel("session", serve)
-    session = session_of(town, [at(transport)])
+    session = session_of(town, [address_of(transport)])
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(beats.get(), 5)
     running.cancel()

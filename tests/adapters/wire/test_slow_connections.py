@@ -8,12 +8,12 @@ from swarmpy.adapters.clock import SystemEntropy
 from swarmpy.agent.session import MAX_MISSED_HEARTBEATS, Session
 from swarmpy.model import messages as m
 from swarmpy.model.objects import NodeDescription
-from tests.adapters.wire.conftest import Town
+from tests.adapters.wire.conftest import NodeFactory
 
-BEAT = 0.2
+HEARTBEAT = 0.2
 
 
-async def test_agent_waits_for_partly_received_message(town: Town, relays) -> None:
+async def test_agent_waits_for_partly_received_message(town: NodeFactory, relays) -> None:
     """Otherwise it would switch leaders after three seconds and restart the transfer indefinitely."""
     server = await town.server()
     relay, address = await relays(server)
@@ -22,7 +22,7 @@ async def test_agent_waits_for_partly_received_message(town: Town, relays) -> No
     async def serve(channel, hello):
         nonlocal sessions
         sessions += 1
-        await channel.send(m.to_body(m.Welcome(heartbeat_seconds=BEAT, node_role="worker", managers=())))
+        await channel.send(m.to_body(m.Welcome(heartbeat_seconds=HEARTBEAT, node_role="worker", managers=())))
         await channel.send(m.to_body(m.Assignments(seq=1, full=True, tasks=(), removed=("x" * 12_000_000,))))
         while True:
             await channel.recv()
@@ -35,7 +35,7 @@ async def test_agent_waits_for_partly_received_message(town: Town, relays) -> No
         lambda message: told.set() if isinstance(message, m.Assignments) else None, list,
     )  # fmt: skip
     relay.pause = 0.01  # per 64 KiB: two seconds in total
-    assert MAX_MISSED_HEARTBEATS * BEAT < 1
+    assert MAX_MISSED_HEARTBEATS * HEARTBEAT < 1
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(told.wait(), 10)
     assert sessions == 1

@@ -6,11 +6,11 @@ import socket
 
 import pytest
 
-from tests.adapters.wire.conftest import Town
+from tests.adapters.wire.conftest import NodeFactory
 
 
 @pytest.mark.parametrize("listens", [True, False])
-async def test_probe_succeeds_for_hung_or_stopped_daemon(town: Town, listens: bool) -> None:
+async def test_probe_succeeds_for_hung_or_stopped_daemon(town: NodeFactory, listens: bool) -> None:
     with socket.socket() as door:
         door.bind(("127.0.0.1", 0))
         if listens:
@@ -18,7 +18,7 @@ async def test_probe_succeeds_for_hung_or_stopped_daemon(town: Town, listens: bo
         assert await town.transport("m1", "manager").tcp_probe(*door.getsockname(), timeout=30)
 
 
-async def test_probe_fails_when_packets_are_dropped(town: Town) -> None:
+async def test_probe_fails_when_packets_are_dropped(town: NodeFactory) -> None:
     """The kernel drops SYNs for a listener whose backlog is full."""
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as door,
@@ -28,5 +28,5 @@ async def test_probe_fails_when_packets_are_dropped(town: Town) -> None:
 
 
 @pytest.mark.parametrize("host", ["", "localhost"])
-async def test_invalid_address_is_not_treated_as_localhost(town: Town, host: str) -> None:
+async def test_invalid_address_is_not_treated_as_localhost(town: NodeFactory, host: str) -> None:
     assert not await town.transport("m1", "manager").tcp_probe(host, 2377, timeout=30)

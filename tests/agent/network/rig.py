@@ -14,9 +14,9 @@ from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.kernel import Kernel
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-from tests.agent.stubs import StubState, fabric_worker
+from tests.agent.stubs import StubState, make_reconciler
 
-MANY = 2000
+MAX_STATE_READS = 2000
 """Number of state reads within one iteration that indicates an endless loop."""
 
 
@@ -31,12 +31,12 @@ def table(key: str, subnet: str, **more: Any) -> NetworkTable:
                  services=(ServiceEntry(id="s", name="web", vips=(f"{subnet}.9",)),), **more)  # fmt: skip
 
 
-MESHED = (
+INGRESS_NODES = (
     IngressNode(id="here", number=2, vtep="192.0.2.1", mac="02:00:00:00:01:02", addresses=("10.0.0.2",)),
 )
 
 
-class Place:
+class NetworkRig:
     """A simulated kernel and its reconciler."""
 
     def __init__(self) -> None:
@@ -54,17 +54,17 @@ class Place:
 
     def _seen(self) -> Mapping[str, Sandbox]:
         self.looks += 1
-        assert self.looks < MANY, "a turn never ends"
+        assert self.looks < MAX_STATE_READS, "a turn never ends"
         return self.sandboxes
 
     def take(self, seq: int, *tables: NetworkTable) -> None:
         deltas = tuple(compute_delta(None, item) for item in tables)
         self.worker.update_tables(NetworkUpdates(seq=seq, full=True, deltas=deltas, removed=()))
 
-    def run(self, scenario: Callable[[Place], Coroutine[Any, Any, None]]) -> None:
+    def run(self, scenario: Callable[[NetworkRig], Coroutine[Any, Any, None]]) -> None:
         async def main() -> None:
             process = Process("agent")
-            self.worker = fabric_worker(
+            self.worker = make_reconciler(
                 "here", "192.0.2.1", self.kernel.ports(process), SimDisk(SimStorage("seed"), process), self.state,
                 self.applied.append,
             )  # fmt: skip
@@ -78,7 +78,7 @@ class Place:
         assert not self.problems
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def wait_until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(30):
         while not condition():
             await asyncio.sleep(0.05)

@@ -24,7 +24,7 @@ NETS = {"back": 1, "side": 2}
 """Network names, which double as IDs, and a distinct value for each."""
 
 
-class Managers:
+class FakeManagers:
     """Fake managers that grant every requested attachment and send the tables to the node."""
 
     def __init__(self, rig: AgentRig) -> None:
@@ -89,7 +89,9 @@ def mac(key: str, network: str) -> str:
     return f"02:00:00:00:0{NETS[network]}:{10 + int(key[1:])}"
 
 
-async def attached(rig: AgentRig, managers: Managers, key: str, *networks: str, start: bool = True) -> str:
+async def attach_container(
+    rig: AgentRig, managers: FakeManagers, key: str, *networks: str, start: bool = True
+) -> str:
     """Create a standalone container the way the API does."""
     rig.dockerd.images.add("web:1")
     ends = {
@@ -108,7 +110,7 @@ async def attached(rig: AgentRig, managers: Managers, key: str, *networks: str, 
     await rig.wait_until(lambda: rig.leader.channel is not None)
     wanted = AttachContainer(id=key, node="n1", name=name, networks=places)
     await managers("node.attach", {"command": msgspec.to_builtins(wanted)})
-    await rig.wait_until(lambda: set(networks) <= seen(rig))
+    await rig.wait_until(lambda: set(networks) <= known_networks(rig))
     rig.dockerd.networks |= {network: network for network in networks}
     made = rig.dockerd.create(name, {"Image": "web:1", "NetworkingConfig": {"EndpointsConfig": ends}})
     if start:
@@ -116,13 +118,13 @@ async def attached(rig: AgentRig, managers: Managers, key: str, *networks: str, 
     return made
 
 
-def seen(rig: AgentRig) -> set[str]:
+def known_networks(rig: AgentRig) -> set[str]:
     """Return the networks known to the node."""
     assert rig.agent._reconciler is not None
     return set(rig.agent._reconciler.tables)
 
 
-def plugged(rig: AgentRig, network: str) -> int:
+def veth_count(rig: AgentRig, network: str) -> int:
     """Return the number of veth pairs on the network."""
     room = rig.kernel.stack.namespaces.get(namespace_name(network))
     return len(room.ports) if room is not None else 0
@@ -134,42 +136,42 @@ def test_attachments_released_during_outage_are_restored(restarted: bool) -> Non
     links of running containers and the networks of stopped ones until it has registered them again.
     """
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
 
     async def scenario() -> None:
         await rig.boot()
-        await attached(rig, managers, "g1", "back")
-        stopped = await attached(rig, managers, "g2", "side", start=False)
-        await rig.wait_until(lambda: seen(rig) == set(NETS))
+        await attach_container(rig, managers, "g1", "back")
+        stopped = await attach_container(rig, managers, "g2", "side", start=False)
+        await rig.wait_until(lambda: known_networks(rig) == set(NETS))
         if restarted:
             rig.crash()
             await rig.boot()
             await rig.wait_until(lambda: rig.agent.connected)
         managers.standalones.clear()
         await managers.tell()
-        await rig.wait_until(lambda: seen(rig) == set())
-        await rig.wait_until(lambda: seen(rig) == set(NETS))
+        await rig.wait_until(lambda: known_networks(rig) == set())
+        await rig.wait_until(lambda: known_networks(rig) == set(NETS))
         await asyncio.sleep(30)
-        assert plugged(rig, "back") == 1
+        assert veth_count(rig, "back") == 1
         assert rig.dockerd.networks == {"back": "back", "side": "side"}
         await SimEngine(rig.dockerd).start(stopped)
-        assert plugged(rig, "side") == 1
+        assert veth_count(rig, "side") == 1
 
     rig.run(scenario)
 
 
 def test_network_is_removed_with_its_last_container() -> None:
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
 
     async def scenario() -> None:
         await rig.boot()
-        await attached(rig, managers, "g1", "back")
-        made = await attached(rig, managers, "g2", "side")
+        await attach_container(rig, managers, "g1", "back")
+        made = await attach_container(rig, managers, "g2", "side")
         await SimEngine(rig.dockerd).remove(made)
         await rig.wait_until(lambda: rig.dockerd.networks == {"back": "back"})
         await rig.wait_until(lambda: namespace_name("side") not in rig.kernel.stack.namespaces)
-        assert plugged(rig, "back") == 1
+        assert veth_count(rig, "back") == 1
 
     rig.run(scenario)
 
@@ -177,7 +179,7 @@ def test_network_is_removed_with_its_last_container() -> None:
 def test_networks_are_pruned_under_constant_table_updates() -> None:
     """Each update postpones pruning until the next poll, which must then resume it."""
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
 
     async def news() -> None:
         while True:
@@ -186,8 +188,8 @@ def test_networks_are_pruned_under_constant_table_updates() -> None:
 
     async def scenario() -> None:
         await rig.boot()
-        await attached(rig, managers, "g1", "back")
-        made = await attached(rig, managers, "g2", "side")
+        await attach_container(rig, managers, "g1", "back")
+        made = await attach_container(rig, managers, "g2", "side")
         telling = asyncio.create_task(news())
         await SimEngine(rig.dockerd).remove(made)
         await rig.wait_until(lambda: rig.dockerd.networks == {"back": "back"})
@@ -196,7 +198,7 @@ def test_networks_are_pruned_under_constant_table_updates() -> None:
     rig.run(scenario)
 
 
-def blinded(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+def break_listing(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Return a one-item switch. While it is true, listing standalone containers fails."""
     blind, look = [True], SimEngine.connected_containers
 
@@ -213,15 +215,15 @@ def blinded(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 def test_tasks_start_while_standalone_listing_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     """One unresponsive container must not keep tasks in STARTING without a load balancer."""
     rig = AgentRig(with_libnetwork=True)
-    Managers(rig)
-    blinded(monkeypatch)
+    FakeManagers(rig)
+    break_listing(monkeypatch)
 
     async def scenario() -> None:
         end = Endpoint(
             id="t1", name="web.1", service_id="s1", slot="1", node_id="n1", vtep="10.0.0.9",
             mac=mac("t1", "back"), addresses=(address("t1", "back"),),
         )  # fmt: skip
-        back = msgspec.structs.replace(Managers(AgentRig()).table("back"), endpoints=(end,))
+        back = msgspec.structs.replace(FakeManagers(AgentRig()).table("back"), endpoints=(end,))
         rig.leader.tables = (back,)
         place = Attachment(network_id="back", addresses=(address("t1", "back") + "/24",))
         await rig.leader.assign(msgspec.structs.replace(make_task("t1"), networks=(place,)))
@@ -234,22 +236,22 @@ def test_tasks_start_while_standalone_listing_fails(monkeypatch: pytest.MonkeyPa
 def test_container_started_during_listing_outage_keeps_link(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its endpoint must survive even if no listing succeeds for more than a minute after the start."""
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
-    blind = blinded(monkeypatch)
+    managers = FakeManagers(rig)
+    blind = break_listing(monkeypatch)
     blind[0] = False
 
     async def scenario() -> None:
         await rig.boot()
-        await attached(rig, managers, "g1", "back")
-        made = await attached(rig, managers, "g2", "back", start=False)
+        await attach_container(rig, managers, "g1", "back")
+        made = await attach_container(rig, managers, "g2", "back", start=False)
         await rig.wait_until(lambda: len(managers.standalones) == 2)
         blind[0] = True
         await SimEngine(rig.dockerd).start(made)
         await asyncio.sleep(100)
-        assert plugged(rig, "back") == 2
+        assert veth_count(rig, "back") == 2
         blind[0] = False
         await asyncio.sleep(100)
-        assert plugged(rig, "back") == 2
+        assert veth_count(rig, "back") == 2
 
     rig.run(scenario)
 
@@ -257,7 +259,7 @@ def test_container_started_during_listing_outage_keeps_link(monkeypatch: pytest.
 def test_failed_inspect_keeps_link_and_attachment(monkeypatch: pytest.MonkeyPatch) -> None:
     """One failed inspect must not make a running container look detached."""
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
     look = SimEngine.connected_containers
     listed_only = False
 
@@ -272,11 +274,11 @@ def test_failed_inspect_keeps_link_and_attachment(monkeypatch: pytest.MonkeyPatc
     async def scenario() -> None:
         nonlocal listed_only
         await rig.boot()
-        made = await attached(rig, managers, "g1", "back")
-        await attached(rig, managers, "g2", "back")
+        made = await attach_container(rig, managers, "g1", "back")
+        await attach_container(rig, managers, "g2", "back")
         listed_only = True
         await asyncio.sleep(100)
-        assert plugged(rig, "back") == 2
+        assert veth_count(rig, "back") == 2
         assert sorted(managers.standalones) == ["g1", "g2"]
         await SimEngine(rig.dockerd).remove(made)
         await rig.wait_until(lambda: sorted(managers.standalones) == ["g2"])
@@ -287,7 +289,7 @@ def test_failed_inspect_keeps_link_and_attachment(monkeypatch: pytest.MonkeyPatc
 def test_unreachable_managers_are_called_once_per_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each release takes ten seconds to fail, during which new containers are not detected."""
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
     looks: list[float] = []
     look = SimEngine.connected_containers
 
@@ -299,39 +301,39 @@ def test_unreachable_managers_are_called_once_per_pass(monkeypatch: pytest.Monke
 
     async def scenario() -> None:
         await rig.boot()
-        made = [await attached(rig, managers, f"g{number}", "back") for number in range(8)]
+        made = [await attach_container(rig, managers, f"g{number}", "back") for number in range(8)]
         await rig.wait_until(lambda: len(managers.standalones) == 8)
         managers.silent = True
         for item in made[1:]:
             await SimEngine(rig.dockerd).remove(item)
         looks.clear()
         await asyncio.sleep(100)
-        assert longest(looks) < 15
+        assert longest_gap(looks) < 15
         managers.silent = False
         await rig.wait_until(lambda: list(managers.standalones) == ["g0"])
 
     rig.run(scenario)
 
 
-def longest(times: Iterable[float]) -> float:
+def longest_gap(times: Iterable[float]) -> float:
     return max(after - before for before, after in pairwise(times))
 
 
 def test_rejected_attachment_keeps_other_networks() -> None:
     """Attach requests are all-or-nothing, so the agent must find the rejected network."""
     rig = AgentRig(with_libnetwork=True)
-    managers = Managers(rig)
+    managers = FakeManagers(rig)
 
     async def scenario() -> None:
         await rig.boot()
-        made = await attached(rig, managers, "g1", "back", "side")
+        made = await attach_container(rig, managers, "g1", "back", "side")
         managers.standalones.clear()
         managers.refused = {"side"}
         await managers.tell()
         await rig.wait_until(lambda: set(rig.dockerd.find(made).networks) == {"back"})
         await asyncio.sleep(30)
         assert set(rig.dockerd.find(made).networks) == {"back"}
-        assert plugged(rig, "back") == 1
+        assert veth_count(rig, "back") == 1
         assert [network.network_id for network in managers.standalones["g1"].networks] == ["back"]
 
     rig.run(scenario)

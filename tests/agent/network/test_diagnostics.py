@@ -18,13 +18,19 @@ from swarmpy.model.network_tables import digest
 from swarmpy.ports import NetworkError, TransportError
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
-from tests.agent.network.test_reconciler import NetworkUpdates, Scene, compute_delta, play, table
+from tests.agent.network.test_reconciler import (
+    NetworkUpdates,
+    ReconcilerRig,
+    compute_delta,
+    run_scenario,
+    table,
+)
 
 KEY = b"k" * 32
-HERE, THERE = "192.0.2.1", "192.0.2.2"
+LOCAL, REMOTE = "192.0.2.1", "192.0.2.2"
 
 
-class Ways:
+class FakePathProber:
     """Fake `ports.PathProber`: packets of up to `widest` bytes arrive, and `servers` respond."""
 
     def __init__(self) -> None:
@@ -54,7 +60,7 @@ class Ways:
         return self.blockers
 
 
-class Engine:
+class FakeEngine:
     """A fake Engine that only lists networks."""
 
     def __init__(self) -> None:
@@ -64,7 +70,7 @@ class Engine:
         return self.known
 
 
-class Wire:
+class FakeTransport:
     """A fake transport to the requesting manager."""
 
     def __init__(self) -> None:
@@ -78,17 +84,22 @@ class Wire:
         return {}
 
 
-class Patient:
+class DiagnosedNode:
     """A node with one task on a network that has another task on a second node."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: ReconcilerRig) -> None:
         whole = table("t1", "t2")
-        away = replace(whole.endpoints[1], node_id="n2", vtep=THERE)
-        self.table = replace(whole, endpoints=(whole.endpoints[0], away), peers=(HERE, THERE))
+        away = replace(whole.endpoints[1], node_id="n2", vtep=REMOTE)
+        self.table = replace(whole, endpoints=(whole.endpoints[0], away), peers=(LOCAL, REMOTE))
         scene.worker.update_tables(
             NetworkUpdates(seq=1, full=True, deltas=(compute_delta(None, self.table),))
         )
-        self.scene, self.ways, self.engine, self.transport = scene, Ways(), Engine(), Wire()
+        self.scene, self.ways, self.engine, self.transport = (
+            scene,
+            FakePathProber(),
+            FakeEngine(),
+            FakeTransport(),
+        )
         self.underlay = Underlay()
         self.other = SimProber(self.underlay)
         scene.ports = scene.worker.ports = type(scene.ports)(
@@ -98,7 +109,7 @@ class Patient:
         self.probing = PeerMonitor(
             scene.ports.prober,
             SimEntropy(1),
-            lambda: HERE,
+            lambda: LOCAL,
             lambda: scene.worker.tables,
             scene.worker.set_lost_peers,
         )
@@ -108,8 +119,8 @@ class Patient:
             "n1", self.transport, self.engine, scene.worker, self.probing, lambda: self.standalones
         )  # type: ignore[arg-type]  # partial fakes
 
-    async def __aenter__(self) -> Patient:
-        await self.other.serve(THERE, 7946, KEY)
+    async def __aenter__(self) -> DiagnosedNode:
+        await self.other.serve(REMOTE, 7946, KEY)
         self.task = asyncio.ensure_future(self.probing.run())
         await asyncio.sleep(4)
         return self
@@ -124,8 +135,8 @@ class Patient:
 
 
 def test_healthy_report_is_sent_to_requester():
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             patient.doctor.start(DiagnoseRequest(request_id="e1", address="m1:2377"))
             await asyncio.sleep(4)
             [(address, method, body)] = patient.transport.calls
@@ -142,12 +153,12 @@ def test_healthy_report_is_sent_to_requester():
                 ("10.0.1.1", ("10.0.1.2",), 1450),
             ]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_report_lists_problems():
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             scene.balancer.refused = "/ns/t1"
             scene.kernel.flush("/ns/t1")
             patient.ways.widest = 1000
@@ -168,7 +179,7 @@ def test_report_lists_problems():
                 "unreachable on this node",
             ]
             [path] = report.paths
-            assert (path.peer, path.small, path.full) == (THERE, True, False)
+            assert (path.peer, path.small, path.full) == (REMOTE, True, False)
             [way] = report.overlay_paths
             assert (way.node_id, way.address, way.small, way.full) == ("n2", "10.0.1.2", True, False)
             assert report.repairs == ()  # not repaired yet, so it is listed as a problem
@@ -176,14 +187,14 @@ def test_report_lists_problems():
             again = await patient.doctor.diagnose(())
             assert [(path.small, path.full) for path in again.overlay_paths] == [(False, False)]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_missing_standalone_link_is_reported_only_while_running():
     """Stopped containers have no link and must not be reported."""
 
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             standalone = replace(
                 patient.table.endpoints[0], id="g1", name="debug", service_id="", mac="02:42:0a:00:01:09"
             )
@@ -195,22 +206,22 @@ def test_missing_standalone_link_is_reported_only_while_running():
                 "container debug has lost its link to the network"
             ]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_only_requested_networks_are_diagnosed():
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             report = await patient.doctor.diagnose(("other",))
             assert (report.digests, report.tried) == ({}, 0)
             assert patient.ways.asked == []
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_stuck_reconciliation_times_out():
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             scene.kernel.hang()
             started = asyncio.get_running_loop().time()
             report = await patient.doctor.diagnose(())
@@ -218,12 +229,12 @@ def test_stuck_reconciliation_times_out():
             assert "network reconciliation did not finish within 5 s" in patient.wrong(report)
             scene.kernel.unhang()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_unreachable_manager_and_excess_requests_are_harmless():
-    async def scenario(scene: Scene) -> None:
-        async with Patient(scene) as patient:
+    async def scenario(scene: ReconcilerRig) -> None:
+        async with DiagnosedNode(scene) as patient:
             patient.transport.gone = True
             for number in range(20):
                 patient.doctor.start(DiagnoseRequest(request_id=str(number), address="m1:2377"))
@@ -233,4 +244,4 @@ def test_unreachable_manager_and_excess_requests_are_harmless():
             await asyncio.sleep(10)
             assert len(patient.transport.calls) == 5
 
-    play(scenario)
+    run_scenario(scenario)

@@ -19,7 +19,7 @@ from swarmpy.sim.runtime.trace import Trace
 Scenario = Callable[[Dockerd, SimEngine, EngineNetworks, dict[str, LocalNetwork]], Coroutine[Any, Any, Any]]
 
 
-def play(scenario: Scenario) -> Any:
+def run_scenario(scenario: Scenario) -> Any:
     loop = SimLoop()
     daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
     daemon.images.add("web:1")
@@ -43,7 +43,7 @@ def test_name_is_reusable_after_network_removal() -> None:
         await networks.ensure(Connection("red", "new", {}))
         assert daemon.networks == {"red": "new"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_new_network_waits_while_old_one_is_in_use() -> None:
@@ -59,7 +59,7 @@ def test_new_network_waits_while_old_one_is_in_use() -> None:
         await networks.ensure(Connection("red", "new", {}))
         assert daemon.networks == {"red": "new"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_container_waits_for_removed_network_of_same_name() -> None:
@@ -73,7 +73,7 @@ def test_container_waits_for_removed_network_of_same_name() -> None:
         assert isinstance(refused.value, EngineUnavailableError)
         assert daemon.networks == {"red": "other"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_prune_removes_only_unneeded_networks() -> None:
@@ -93,7 +93,7 @@ def test_prune_removes_only_unneeded_networks() -> None:
         assert not networks.stale
         assert daemon.networks == {"red": "new"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_network_in_use_does_not_block_pruning_others() -> None:
@@ -112,7 +112,7 @@ def test_network_in_use_does_not_block_pruning_others() -> None:
         await remove_engine_networks(engine)
         assert list(daemon.networks) == ["b"]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_prune_keeps_networks_of_standalone_containers() -> None:
@@ -131,4 +131,4 @@ def test_prune_keeps_networks_of_standalone_containers() -> None:
         await networks.prune(())
         assert list(daemon.networks) == ["a"]
 
-    play(scenario)
+    run_scenario(scenario)

@@ -23,10 +23,10 @@ from swarmpy.sim.fakes.netstack import Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-from tests.agent.stubs import StubState, fabric_worker
+from tests.agent.stubs import StubState, make_reconciler
 
-LOCAL, PEER, STRANGER = "192.0.2.1", "192.0.2.2", "192.0.2.66"
-PLAIN, SEALED = 4789, 4790
+LOCAL, PEER, OUTSIDER = "192.0.2.1", "192.0.2.2", "192.0.2.66"
+PLAIN, ENCRYPTED = 4789, 4790
 KEYS = tuple(NetworkKey(number, f"{number:02x}" * 32) for number in (1, 2, 3))
 
 
@@ -46,7 +46,7 @@ def table(
     )  # fmt: skip
 
 
-class Quiet:
+class NullPorts:
     """No-op DNS servers, driver and sandbox watcher."""
 
     def set_resolver(self, resolve: ResolveFunc) -> None: ...
@@ -86,7 +86,7 @@ class Machine:
         """Start a new agent process."""
         self.lives += 1
         self.process = Process("agent", self.lives)
-        quiet, disk = Quiet(), SimDisk(self.platter, self.process)
+        quiet, disk = NullPorts(), SimDisk(self.platter, self.process)
 
         async def live() -> None:
             ports = NetworkPorts(
@@ -94,7 +94,7 @@ class Machine:
                 mesh=SimMesh(self.rules), firewall=SimFirewall(self.rules), ipsec=SimIpsec(self.rules), dns=quiet,
                 driver=quiet, prober=quiet, path_prober=quiet,
             )  # fmt: skip
-            self.worker = fabric_worker("n1", LOCAL, ports, disk, StubState(lambda: self.sandboxes))
+            self.worker = make_reconciler("n1", LOCAL, ports, disk, StubState(lambda: self.sandboxes))
             self.worker.restore(journal.load_networks(disk))
             await self.worker.run()
 
@@ -119,9 +119,9 @@ class Machine:
     @property
     def fenced(self) -> bool:
         return (
-            accepts_inbound(self.rules, PEER, SEALED, key_number=2) and not accepts_inbound(self.rules, PEER, SEALED)
-            and not accepts_inbound(self.rules, STRANGER, PLAIN) and not accepts_inbound(self.rules, STRANGER, SEALED, key_number=2)
-            and outbound_key(self.rules, PEER, SEALED) == 2 and outbound_key(self.rules, PEER, SEALED, process=True) is None
+            accepts_inbound(self.rules, PEER, ENCRYPTED, key_number=2) and not accepts_inbound(self.rules, PEER, ENCRYPTED)
+            and not accepts_inbound(self.rules, OUTSIDER, PLAIN) and not accepts_inbound(self.rules, OUTSIDER, ENCRYPTED, key_number=2)
+            and outbound_key(self.rules, PEER, ENCRYPTED) == 2 and outbound_key(self.rules, PEER, ENCRYPTED, process=True) is None
         )  # fmt: skip
 
 
@@ -130,7 +130,7 @@ def machine() -> Machine:
     return Machine()
 
 
-async def begin(machine: Machine, *tables: NetworkTable) -> None:
+async def start_agent(machine: Machine, *tables: NetworkTable) -> None:
     machine.__dict__.pop("worker", None)
     machine.boot()
     await machine.until(lambda: hasattr(machine, "worker"))
@@ -139,7 +139,7 @@ async def begin(machine: Machine, *tables: NetworkTable) -> None:
 
 def test_firewall_and_ipsec_precede_first_link(machine: Machine) -> None:
     async def scenario() -> None:
-        await begin(machine, table())
+        await start_agent(machine, table())
         while not machine.woven:
             if any(room.tunnel for room in machine.stack.namespaces.values()):
                 assert machine.fenced
@@ -154,7 +154,7 @@ def test_flushed_state_is_restored_within_a_second(machine: Machine, which: str,
     """This holds even if constant table updates wake the agent more often than it polls."""
 
     async def scenario() -> None:
-        await begin(machine, table())
+        await start_agent(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
         stop = asyncio.Event()
 
@@ -181,7 +181,7 @@ def test_flushed_state_is_restored_within_a_second(machine: Machine, which: str,
 def test_no_links_without_firewall(machine: Machine) -> None:
     async def scenario() -> None:
         machine.rules.failure_rate = 1.0
-        await begin(machine, table())
+        await start_agent(machine, table())
         await asyncio.sleep(5)
         assert not machine.stack.namespaces
         with pytest.raises(NetworkError, match="nftables request failed"):
@@ -195,7 +195,7 @@ def test_no_links_without_firewall(machine: Machine) -> None:
 
 def test_unencrypted_network_does_not_wait_for_ipsec(machine: Machine) -> None:
     async def scenario() -> None:
-        await begin(machine)
+        await start_agent(machine)
 
         async def refuse(_: object) -> str:
             raise NetworkError("no ESP here")
@@ -210,7 +210,7 @@ def test_unencrypted_network_does_not_wait_for_ipsec(machine: Machine) -> None:
 
 def test_restart_without_managers_keeps_connectivity(machine: Machine) -> None:
     async def scenario() -> None:
-        await begin(machine, table())
+        await start_agent(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
         await asyncio.sleep(1)
         machine.loop.kill(machine.process)
@@ -221,7 +221,7 @@ def test_restart_without_managers_keeps_connectivity(machine: Machine) -> None:
         assert machine.worker.tables["net1"].keys == (), "no secret was on the disk"
         machine.rules.power_cut()
         await machine.until(lambda: machine.rules.ipsec is not None)
-        assert outbound_key(machine.rules, PEER, SEALED) is None, "rather silent than in the clear"
+        assert outbound_key(machine.rules, PEER, ENCRYPTED) is None, "rather silent than in the clear"
         machine.tell(table())
         await machine.until(lambda: machine.fenced)
 
@@ -230,7 +230,7 @@ def test_restart_without_managers_keeps_connectivity(machine: Machine) -> None:
 
 def test_leave_removes_everything(machine: Machine) -> None:
     async def scenario() -> None:
-        await begin(machine, table())
+        await start_agent(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
         machine.loop.kill(machine.process)
         dead = machine.worker
@@ -244,11 +244,11 @@ def test_leave_removes_everything(machine: Machine) -> None:
 
 def test_restart_without_networks_removes_leftovers(machine: Machine) -> None:
     async def scenario() -> None:
-        await begin(machine, table())
+        await start_agent(machine, table())
         await machine.until(lambda: machine.woven and machine.fenced)
         machine.loop.kill(machine.process)
         machine.platter.wipe()
-        await begin(machine)
+        await start_agent(machine)
         await machine.until(lambda: machine.rules.firewall is None and machine.rules.ipsec is None)
         assert not machine.stack.namespaces
 

@@ -20,7 +20,7 @@ from tests.agent.rig import AgentRig, make_task
 KEYS = ("t1", "t2")
 NETS = ("n" * 25, "m" * 25)
 NAMES = {NETS[0]: "blue", NETS[1]: "red"}
-SEVERING = {"port nameless", "port gone"}
+UNREPAIRABLE = {"port nameless", "port gone"}
 """Unrepairable damage: the port is missing, or its owner cannot be identified."""
 
 
@@ -35,7 +35,7 @@ def table(number: int) -> NetworkTable:
                  gateways=(f"10.0.{number}.100/24",), endpoints=ends)  # fmt: skip
 
 
-def woven(key: str) -> AssignedTask:
+def networked_task(key: str) -> AssignedTask:
     places = tuple(
         Attachment(network_id=net, addresses=(f"10.0.{number}.{key[1:]}/24",))
         for number, net in enumerate(NETS)
@@ -43,27 +43,27 @@ def woven(key: str) -> AssignedTask:
     return make_task(key, networks=places)
 
 
-def rooms(rig: AgentRig) -> dict[str, Namespace]:
+def namespaces(rig: AgentRig) -> dict[str, Namespace]:
     return {room.identity.network_id: room for room in rig.kernel.stack.namespaces.values() if room.identity}
 
 
-def cut(rig: AgentRig, key: str, network: str) -> None:
+def delete_port(rig: AgentRig, key: str, network: str) -> None:
     """Delete the task's port on the network externally."""
-    room = rooms(rig)[network]
+    room = namespaces(rig)[network]
     (port,) = [name for name, one in room.ports.items() if one.plug is not None and one.plug.task_id == key]
     del room.ports[port]
 
 
-async def both_run(rig: AgentRig) -> None:
+async def start_tasks(rig: AgentRig) -> None:
     rig.leader.tables = tuple(table(number) for number in range(len(NETS)))
-    await rig.leader.assign(*(woven(key) for key in KEYS))
+    await rig.leader.assign(*(networked_task(key) for key in KEYS))
     await rig.boot()
     for key in KEYS:
         await rig.wait_for_state(key, "running")
-    assert all(len(room.ports) == len(KEYS) for room in rooms(rig).values())
+    assert all(len(room.ports) == len(KEYS) for room in namespaces(rig).values())
 
 
-async def ends(rig: AgentRig, key: str, *networks: str) -> None:
+async def assert_task_fails(rig: AgentRig, key: str, *networks: str) -> None:
     status = await rig.wait_for_state(key, "failed", 30)
     assert status.err.endswith("; only a new container can be attached again")
     assert "the container lost its link" in status.err
@@ -76,9 +76,9 @@ def test_task_fails_when_link_is_removed(network: str) -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
-        await both_run(rig)
-        cut(rig, "t1", network)
-        await ends(rig, "t1", network)
+        await start_tasks(rig)
+        delete_port(rig, "t1", network)
+        await assert_task_fails(rig, "t1", network)
         await asyncio.sleep(60)
         assert rig.running() == {"t2"}, "nobody else is judged by it"
 
@@ -89,12 +89,12 @@ def test_link_lost_while_agent_was_down_is_detected() -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
-        await both_run(rig)
+        await start_tasks(rig)
         rig.crash()
         for network in NETS:
-            cut(rig, "t1", network)
+            delete_port(rig, "t1", network)
         await rig.boot()
-        await ends(rig, "t1", *NETS)
+        await assert_task_fails(rig, "t1", *NETS)
         assert rig.running() == {"t2"}
 
     rig.run(scenario)
@@ -105,11 +105,11 @@ def test_repairable_damage_fails_no_task(what: str) -> None:
     rig = AgentRig(with_libnetwork=True)
 
     async def scenario() -> None:
-        await both_run(rig)
+        await start_tasks(rig)
         for name in sorted(rig.kernel.stack.namespaces):
             rig.kernel.stack.inject_drift(name, what)
         await asyncio.sleep(60)
-        assert (rig.running() == set(KEYS)) == (what not in SEVERING)
+        assert (rig.running() == set(KEYS)) == (what not in UNREPAIRABLE)
 
     rig.run(scenario)
 
@@ -125,7 +125,7 @@ def test_engine_and_kernel_errors_fail_no_task() -> None:
         assert rig.running() == set(KEYS)
 
     async def scenario() -> None:
-        await both_run(rig)
+        await start_tasks(rig)
         stack = rig.kernel.stack
         await during(rig.dockerd.crash, rig.dockerd.restart)
         await during(rig.dockerd.hang, rig.dockerd.unhang)
@@ -148,15 +148,15 @@ def test_incomplete_listing_fails_no_task(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(SimEngine, "containers", listed)
 
     async def scenario() -> None:
-        await both_run(rig)
+        await start_tasks(rig)
         await asyncio.sleep(90)
         mute[0] = True
         await asyncio.sleep(30)
-        assert all(len(room.ports) == len(KEYS) for room in rooms(rig).values())
+        assert all(len(room.ports) == len(KEYS) for room in namespaces(rig).values())
         mute[0] = False
         await asyncio.sleep(30)
         assert rig.running() == set(KEYS)
-        assert all(len(room.ports) == len(KEYS) for room in rooms(rig).values())
+        assert all(len(room.ports) == len(KEYS) for room in namespaces(rig).values())
 
     rig.run(scenario)
 
@@ -168,7 +168,7 @@ def test_starting_containers_are_not_checked() -> None:
     async def scenario() -> None:
         rig.kernel.stack.latency = rig.kernel.netfilter.latency = (0.1, 0.7)
         rig.dockerd.latency, rig.dockerd.start_time = (0.1, 0.9), (1.0, 5.0)
-        await both_run(rig)
+        await start_tasks(rig)
         await asyncio.sleep(60)
         assert rig.running() == set(KEYS)
         assert all("failed" not in rig.leader.history[key] for key in KEYS)

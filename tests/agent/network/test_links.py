@@ -17,18 +17,18 @@ from swarmpy.model.network_tables import NetworkTable
 from swarmpy.plan.agent.network.reconcile import UpdateForwarding
 from swarmpy.ports import EndpointRequest, NetworkError, NetworkPorts
 from swarmpy.sim.fakes.overlay import SimOverlay
-from tests.agent.network.rig import Place, table, until
+from tests.agent.network.rig import NetworkRig, table, wait_until
 from tests.agent.rig import AgentRig
 
-GOING, KEPT = table("going", "10.0.1"), table("kept", "10.0.2")
-PLUG = VethPort("end", "kept", "02:00:00:00:00:07", 1450, "t1")
+REMOVED, KEPT = table("going", "10.0.1"), table("kept", "10.0.2")
+VETH = VethPort("end", "kept", "02:00:00:00:00:07", 1450, "t1")
 
 
-def many(count: int) -> tuple[NetworkTable, ...]:
+def make_tables(count: int) -> tuple[NetworkTable, ...]:
     return tuple(with_(table(f"net{item:02}", f"10.1.{item}"), vni=6000 + item) for item in range(count))
 
 
-def counted(overlay: Any, name: str) -> list[Any]:
+def record_calls(overlay: Any, name: str) -> list[Any]:
     """Return a list that records later calls to the method."""
     right, calls = getattr(overlay, name), []
 
@@ -62,48 +62,48 @@ def test_cache_reflects_changes_without_polling() -> None:
 
 
 def test_removed_network_leaves_no_lock() -> None:
-    async def scenario(place: Place) -> None:
-        place.take(1, GOING, KEPT)
-        await until(lambda: 1 in place.applied)
+    async def scenario(place: NetworkRig) -> None:
+        place.take(1, REMOVED, KEPT)
+        await wait_until(lambda: 1 in place.applied)
         place.take(2)
-        await until(lambda: 2 in place.applied)
+        await wait_until(lambda: 2 in place.applied)
         assert not place.worker.links._locks
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_network_readded_before_removal_is_kept() -> None:
     """A stale plan must not delete the interface of a container that has just joined."""
 
-    async def scenario(place: Place) -> None:
+    async def scenario(place: NetworkRig) -> None:
         overlay = place.worker.ports.overlay
 
         async def wanted_again() -> None:
             place.take(3, KEPT)
             await place.worker.ensure_network("kept")
-            await overlay.add_veth(PLUG)
+            await overlay.add_veth(VETH)
 
         place.state.tasks_complete = False  # so that no veth pairs are removed
-        place.take(1, GOING, KEPT)
-        await until(lambda: 1 in place.applied)
+        place.take(1, REMOVED, KEPT)
+        await wait_until(lambda: 1 in place.applied)
         before_removal(overlay, "going", wanted_again)
         place.take(2)
-        await until(lambda: 3 in place.applied)
+        await wait_until(lambda: 3 in place.applied)
         assert (await overlay.observe()).keys() == {"kept"}
         assert (await overlay.observe())["kept"].plugs.keys() == {"end"}
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_join_during_removal_recreates_network() -> None:
     """The join must not rely on links whose namespace is being deleted."""
 
-    async def scenario(place: Place) -> None:
+    async def scenario(place: NetworkRig) -> None:
         overlay, joining = place.worker.ports.overlay, list[asyncio.Task[None]]()
 
         async def join() -> None:
             await place.worker.ensure_network("kept")
-            await overlay.add_veth(PLUG)
+            await overlay.add_veth(VETH)
 
         async def wanted_again() -> None:
             place.take(3, KEPT)
@@ -112,56 +112,56 @@ def test_join_during_removal_recreates_network() -> None:
 
         place.state.tasks_complete = False
         place.take(1, KEPT)
-        await until(lambda: 1 in place.applied)
+        await wait_until(lambda: 1 in place.applied)
         before_removal(overlay, "kept", wanted_again)
         place.take(2)
-        await until(lambda: 3 in place.applied)
+        await wait_until(lambda: 3 in place.applied)
         await joining[0]
         assert (await overlay.observe())["kept"].plugs.keys() == {"end"}
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_network_change_does_not_poll_others() -> None:
     """A full poll per network would make a node with hundreds of them take minutes to boot."""
 
-    async def scenario(place: Place) -> None:
+    async def scenario(place: NetworkRig) -> None:
         await place.worker.reconcile_now()
-        looks = counted(place.worker.ports.overlay, "observe")
-        tables = many(40)
+        looks = record_calls(place.worker.ports.overlay, "observe")
+        tables = make_tables(40)
         place.take(1, *tables[:20])
-        await until(lambda: 1 in place.applied)
+        await wait_until(lambda: 1 in place.applied)
         place.take(2, *tables)
         for item in tables[20:]:  # before the reconciler reaches them
             await place.worker.ensure_network(item.id)
-        await until(lambda: 2 in place.applied)
+        await wait_until(lambda: 2 in place.applied)
         place.take(3, *tables[:3])
-        await until(lambda: 3 in place.applied)
+        await wait_until(lambda: 3 in place.applied)
         assert len(looks) < 5
         assert (await place.worker.ports.overlay.observe()).keys() == {entry.id for entry in tables[:3]}
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_changed_networks_are_polled_together() -> None:
-    async def scenario(place: Place) -> None:
-        tables = many(20)
+    async def scenario(place: NetworkRig) -> None:
+        tables = make_tables(20)
         place.take(1, *tables)
-        await until(lambda: 1 in place.applied)
-        looks = counted(place.worker.ports.overlay, "observe")
+        await wait_until(lambda: 1 in place.applied)
+        looks = record_calls(place.worker.ports.overlay, "observe")
         place.take(2, *(with_(item, mtu=1400) for item in tables))
-        await until(lambda: 2 in place.applied)
+        await wait_until(lambda: 2 in place.applied)
         assert 0 < len(looks) < 5
         seen = await place.worker.ports.overlay.observe()
         assert {item.link.mtu for item in seen.values() if item.link} == {1400}
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_failed_link_removal_keeps_firewall_and_retries() -> None:
     """The remaining links would otherwise send unencrypted traffic."""
 
-    async def scenario(place: Place) -> None:
+    async def scenario(place: NetworkRig) -> None:
         overlay, rules = place.worker.ports.overlay, place.kernel.netfilter
         right = overlay.remove
 
@@ -169,7 +169,7 @@ def test_failed_link_removal_keeps_firewall_and_retries() -> None:
             raise NetworkError("busy")
 
         place.take(1, with_(KEPT, encrypted=True))
-        await until(lambda: 1 in place.applied)
+        await wait_until(lambda: 1 in place.applied)
         overlay.remove = refuse  # type: ignore[method-assign]
         place.take(2)
         await asyncio.sleep(5)
@@ -177,16 +177,16 @@ def test_failed_link_removal_keeps_firewall_and_retries() -> None:
         assert rules.ipsec is not None
         assert 2 not in place.applied
         overlay.remove = right  # type: ignore[method-assign]
-        await until(lambda: 2 in place.applied)
+        await wait_until(lambda: 2 in place.applied)
         assert (rules.firewall or rules.ipsec) is None
         assert not place.kernel.stack.namespaces
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 @pytest.mark.parametrize("refusals", [1, 99])
 def test_leave_keeps_firewall_while_links_remain(refusals: int, caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario(place: Place) -> None:
+    async def scenario(place: NetworkRig) -> None:
         ports: NetworkPorts = place.worker.ports
         right, left = ports.overlay.clear, refusals
 
@@ -208,19 +208,19 @@ def test_leave_keeps_firewall_while_links_remain(refusals: int, caplog: pytest.L
         )
         assert ("keeping VXLAN firewall and IPsec" in caplog.text) == kept
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_delete_after_leave_does_not_search_networks() -> None:
     """Otherwise each container exit would scan all of the node's networks."""
 
-    async def scenario(place: Place) -> None:
-        tables = many(10)
+    async def scenario(place: NetworkRig) -> None:
+        tables = make_tables(10)
         place.take(1, *tables)
-        await until(lambda: 1 in place.applied)
-        unplugged = counted(place.worker.ports.overlay, "remove_veth")
+        await wait_until(lambda: 1 in place.applied)
+        unplugged = record_calls(place.worker.ports.overlay, "remove_veth")
         plumber = AgentEndpointHandler(place.worker)
-        words = {"network": "net03", "mac": PLUG.mac, "addresses": "10.1.3.7/24"}
+        words = {"network": "net03", "mac": VETH.mac, "addresses": "10.1.3.7/24"}
         endpoint = EndpointRequest(
             "end", {f"io.swarmpy.{key}": value for key, value in words.items()}, "/ns/t1"
         )
@@ -236,7 +236,7 @@ def test_delete_after_leave_does_not_search_networks() -> None:
         await plumber.leave("older than this agent")
         assert len(unplugged) == 10
 
-    Place().run(scenario)
+    NetworkRig().run(scenario)
 
 
 def test_link_listing_does_not_block_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:

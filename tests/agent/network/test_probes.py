@@ -61,7 +61,7 @@ class Node:
 
 
 @asynccontextmanager
-async def three(
+async def start_three_nodes(
     underlay: Underlay, *, keys: tuple[bytes, ...] = (KEY, KEY, KEY)
 ) -> AsyncGenerator[list[Node], None]:
     nodes = [Node(underlay, one, key=key) for one, key in zip(ADDRESSES, keys, strict=True)]
@@ -77,7 +77,7 @@ async def three(
 
 def test_dead_peer_is_lost_and_recovers() -> None:
     async def work() -> None:
-        async with three(Underlay()) as nodes:
+        async with start_three_nodes(Underlay()) as nodes:
             assert nodes[0].lost == []
             await nodes[2].die()
             await asyncio.sleep(1.0)
@@ -95,7 +95,7 @@ def test_isolated_node_loses_no_peers() -> None:
     async def work() -> None:
         cut = False
         underlay = Underlay(lambda source, target: not (cut and ADDRESSES[0] in (source, target)))
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             cut = True
             await asyncio.sleep(5)
             assert nodes[0].lost == []
@@ -112,7 +112,7 @@ def test_one_way_partition_counts_as_loss() -> None:
         underlay = Underlay(
             lambda source, target: not (cut and (source, target) == (ADDRESSES[0], ADDRESSES[2]))
         )
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             cut = True
             await asyncio.sleep(1.0)
             assert nodes[0].lost == [frozenset({ADDRESSES[2]})]
@@ -124,7 +124,7 @@ def test_one_way_partition_counts_as_loss() -> None:
 def test_healthy_peers_exchange_one_small_packet_per_interval() -> None:
     async def work() -> None:
         underlay = Underlay()
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             before = underlay.sent
             await asyncio.sleep(60)
             ways = len(nodes) * (len(nodes) - 1)
@@ -139,7 +139,7 @@ def test_healthy_peers_exchange_one_small_packet_per_interval() -> None:
 
 def test_peer_with_wrong_key_is_never_lost() -> None:
     async def work() -> None:
-        async with three(Underlay(), keys=(KEY, KEY, b"x" * 32)) as nodes:
+        async with start_three_nodes(Underlay(), keys=(KEY, KEY, b"x" * 32)) as nodes:
             await nodes[2].die()
             await asyncio.sleep(5)
             assert nodes[0].lost == []
@@ -150,7 +150,7 @@ def test_peer_with_wrong_key_is_never_lost() -> None:
 def test_only_peers_in_tables_are_probed() -> None:
     async def work() -> None:
         underlay = Underlay()
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             for node in nodes:
                 node.tables = {}
                 node.probing.wake_up()
@@ -167,7 +167,7 @@ def test_bind_failure_is_reported_and_retried() -> None:
         underlay = Underlay()
         squatter = SimProber(underlay)
         await squatter.serve(ADDRESSES[0], PORT, KEY)
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             assert "probes" in nodes[0].probing.problems
             assert not nodes[0].probing.is_bound
             await squatter.stop()
@@ -184,7 +184,7 @@ def test_mtu_problem_is_logged_once_and_cleared(
     async def work() -> None:
         underlay = Underlay()
         underlay.mtu = 1400
-        async with three(underlay) as nodes:
+        async with start_three_nodes(underlay) as nodes:
             await asyncio.sleep(120)
             [first, second] = [text for key, text in nodes[0].probing.problems.items()]
             assert "10.0.0.2 passes small packets but drops packets of 1500 bytes" in first
@@ -204,7 +204,7 @@ def test_mtu_problem_is_logged_once_and_cleared(
 
 def test_larger_mtu_reprobes_paths() -> None:
     async def work() -> None:
-        async with three(Underlay()) as nodes:
+        async with start_three_nodes(Underlay()) as nodes:
             assert nodes[0].probing.problems == {}
             nodes[0].tables = {"n1": with_(nodes[0].tables["n1"], mtu=8950)}
             await asyncio.sleep(4)
@@ -222,7 +222,7 @@ def test_on_demand_path_probes_tolerate_loss() -> None:
             count += 1
             return count % 3 != 0
 
-        async with three(Underlay(passes)) as nodes:
+        async with start_three_nodes(Underlay(passes)) as nodes:
             [two, nobody] = await nodes[0].probing.probe_paths({"10.0.0.2": 1472, "10.0.0.9": 1472}, 2.0)
             assert (two.small, two.full) == (True, True)
             assert (nobody.small, nobody.full) == (False, False)

@@ -24,12 +24,12 @@ from swarmpy.sim.fakes.netstack import Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
-from tests.agent.stubs import StubState, fabric_worker
+from tests.agent.stubs import StubState, make_reconciler
 
 PATHS = {"t1": "/ns/t1", "t2": "/ns/t2"}
 
 
-class Picky(SimBalancer):
+class FaultyBalancer(SimBalancer):
     """A load balancer that fails for one sandbox."""
 
     refused = ""
@@ -48,7 +48,7 @@ class Picky(SimBalancer):
         return await super().apply(sandbox, table, before)
 
 
-class Deaf:
+class NullPort:
     """No-op DNS servers and driver."""
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
@@ -58,18 +58,18 @@ class Deaf:
         return (lambda *_: None) if name in {"set_resolver", "invalidate_cache"} else nothing
 
 
-class Scene:
+class ReconcilerRig:
     """A reconciler on one host with two running containers."""
 
     def __init__(self, loop: SimLoop) -> None:
         trace = Trace(loop.time)
         self.kernel = Netfilter(loop, "n1", "seed", trace, lambda _: True)
-        self.balancer = Picky(self.kernel)
+        self.balancer = FaultyBalancer(self.kernel)
         stack = Netstack(loop, "n1", "seed", trace, {"192.0.2.1": 1500})
         self.ports = NetworkPorts(
-            overlay=SimOverlay(stack), sandboxes=Deaf(), balancer=self.balancer, mesh=SimMesh(self.kernel),
-            firewall=SimFirewall(self.kernel), ipsec=SimIpsec(self.kernel), dns=Deaf(), driver=Deaf(),
-            prober=Deaf(), path_prober=Deaf(),
+            overlay=SimOverlay(stack), sandboxes=NullPort(), balancer=self.balancer, mesh=SimMesh(self.kernel),
+            firewall=SimFirewall(self.kernel), ipsec=SimIpsec(self.kernel), dns=NullPort(), driver=NullPort(),
+            prober=NullPort(), path_prober=NullPort(),
         )  # fmt: skip
         self.applied: list[int] = []
         self.unknown = False
@@ -77,10 +77,12 @@ class Scene:
         self.state = StubState(
             lambda: None if self.unknown else {key: Sandbox(path, ()) for key, path in PATHS.items()}
         )
-        self.worker = fabric_worker("n1", "192.0.2.1", self.ports, _Memory(), self.state, self.applied.append)
+        self.worker = make_reconciler(
+            "n1", "192.0.2.1", self.ports, _NullDisk(), self.state, self.applied.append
+        )
 
 
-class _Memory:
+class _NullDisk:
     """A disk that discards writes."""
 
     async def run_blocking(self, _job: Callable[[], Any]) -> None:
@@ -99,11 +101,11 @@ def table(*serving: str) -> NetworkTable:
     )  # fmt: skip
 
 
-def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[ReconcilerRig], Awaitable[None]]) -> None:
     loop = SimLoop()
 
     async def run() -> None:
-        scene = Scene(loop)
+        scene = ReconcilerRig(loop)
         working = asyncio.ensure_future(scene.worker.run())
         playing = asyncio.ensure_future(scenario(scene))
         await asyncio.wait({working, playing}, return_when=asyncio.FIRST_COMPLETED)
@@ -120,7 +122,7 @@ def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
 def test_starting_container_keeps_link_across_agent_restart() -> None:
     """The new process has no record of the pending endpoint."""
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
         starting = AssignedTask(
             id="t3", service_id="s", service_name="web", slot=3, node_id="n1", template="{}", endpoint="{}",
@@ -130,7 +132,7 @@ def test_starting_container_keeps_link_across_agent_restart() -> None:
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         await overlay.add_veth(VethPort("begun", network, "02:00:00:00:00:03", 1450, "t3"))
         await overlay.add_veth(VethPort("left", network, "02:00:00:00:00:04", 1450, "t4"))
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await scene.worker.reconcile_now()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
         failed = TaskStatus(state=TaskState.FAILED)
@@ -138,31 +140,31 @@ def test_starting_container_keeps_link_across_agent_restart() -> None:
         await scene.worker.reconcile_now()
         assert not (await overlay.observe())[network].plugs
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_unknown_task_keeps_link_until_assignment_is_complete() -> None:
     """The journal may lack the task whose container is being started."""
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         network, overlay = "n" * 25, scene.ports.overlay
         scene.state.tasks_complete = False
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         await overlay.add_veth(VethPort("begun", network, "02:00:00:00:00:03", 1450, "t3"))
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await scene.worker.reconcile_now()
         assert set((await overlay.observe())[network].plugs) == {"begun"}
         scene.state.tasks_complete = True
         await scene.worker.reconcile_now()
         assert not (await overlay.observe())[network].plugs
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_removing_many_veths_does_not_poll_for_each() -> None:
     """When hundreds of containers exit at once, each poll costs as much as starting twenty."""
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         network, overlay, looks = "n" * 25, scene.ports.overlay, []
         await overlay.ensure(Link(network, 4097, 1450, "192.0.2.1", gateways=("10.0.1.100/24",)))
         for number in range(50):
@@ -176,22 +178,22 @@ def test_removing_many_veths_does_not_poll_for_each() -> None:
             return await look()
 
         overlay.observe = counted
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await scene.worker.reconcile_now()
         assert not (await look())[network].plugs
         assert len(looks) < 5
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def told(seq: int, *serving: str) -> NetworkUpdates:
+def table_update(seq: int, *serving: str) -> NetworkUpdates:
     return NetworkUpdates(seq=seq, full=True, deltas=(compute_delta(None, table(*serving)),))
 
 
 def test_failing_sandbox_does_not_block_others():
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         scene.balancer.refused = "/ns/t1"
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await asyncio.sleep(5)
         assert {scene.kernel.pick_backend("/ns/t2", "10.0.1.50") for _ in range(2)} == {
             "10.0.1.1",
@@ -205,7 +207,7 @@ def test_failing_sandbox_does_not_block_others():
         assert scene.worker.is_ready("t1")
         assert set(scene.applied) == {1}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_interrupted_pass_is_repaired():
@@ -213,7 +215,7 @@ def test_interrupted_pass_is_repaired():
     loop = SimLoop()
 
     async def scenario() -> None:
-        scene, here = Scene(loop), table("t1")
+        scene, here = ReconcilerRig(loop), table("t1")
         away = msgspec.structs.replace(
             here.endpoints[0],
             id="t6",
@@ -224,14 +226,14 @@ def test_interrupted_pass_is_repaired():
         )
         more = msgspec.structs.replace(table("t1", "t2"), endpoints=(*table("t1", "t2").endpoints, away))
         working = asyncio.ensure_future(scene.worker.run())
-        scene.worker.update_tables(told(1, "t1"))
+        scene.worker.update_tables(table_update(1, "t1"))
         await asyncio.sleep(1)
         scene.balancer.broken = True
         scene.worker.update_tables(NetworkUpdates(seq=2, full=True, deltas=(compute_delta(None, more),)))
         await asyncio.wait({working}, timeout=5)
         assert working.exception() is not None
         scene.balancer.broken = False
-        scene.worker.update_tables(told(3, "t1"))
+        scene.worker.update_tables(table_update(3, "t1"))
         working = asyncio.ensure_future(scene.worker.run())
         await asyncio.sleep(30)
         assert (await scene.ports.overlay.observe())[here.id].neighbours == {}
@@ -241,22 +243,22 @@ def test_interrupted_pass_is_repaired():
 
 
 def test_sandboxes_are_programmed_concurrently():
-    async def scenario(scene: Scene) -> None:
-        scene.worker.update_tables(told(1, "t1"))
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(1, "t1"))
         await asyncio.sleep(2)
         scene.kernel.latency = (1.0, 1.0)
-        scene.worker.update_tables(told(2, "t1", "t2"))
+        scene.worker.update_tables(table_update(2, "t1", "t2"))
         await asyncio.sleep(3)  # each takes two seconds
         assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.1"}
         assert {scene.kernel.pick_backend(path, "10.0.1.50") for path in PATHS.values()} == {"10.0.1.2"}
         assert scene.applied[-1] == 2
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_flushed_rules_are_repaired_and_stale_seq_is_not_acknowledged():
-    async def scenario(scene: Scene) -> None:
-        scene.worker.update_tables(told(7, "t1"))
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(7, "t1"))
         await asyncio.sleep(2)
         assert scene.applied[-1] == 7
         scene.kernel.flush("/ns/t1")
@@ -268,12 +270,12 @@ def test_flushed_rules_are_repaired_and_stale_seq_is_not_acknowledged():
         await asyncio.sleep(3)
         assert scene.applied == []
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_reconcile_now_repairs_and_records_drift():
-    async def scenario(scene: Scene) -> None:
-        scene.worker.update_tables(told(1, "t1", "t2"))
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await asyncio.sleep(2)
         assert scene.worker.drift.recent() == ()
         scene.kernel.flush("/ns/t1")
@@ -287,12 +289,12 @@ def test_reconcile_now_repairs_and_records_drift():
         await asyncio.sleep(700)
         assert scene.worker.drift.recent() == ()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_exiting_container_is_not_drift():
-    async def scenario(scene: Scene) -> None:
-        scene.worker.update_tables(told(1, "t1", "t2"))
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await asyncio.sleep(2)
         scene.kernel.flush("/ns/t1")
         scene.balancer.refused = "/ns/t1"
@@ -300,11 +302,11 @@ def test_exiting_container_is_not_drift():
         assert scene.worker.problems
         assert scene.worker.drift.recent() == ()
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_backends_on_lost_peers_are_excluded_and_restored():
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         whole = table("t1", "t2")
         away = msgspec.structs.replace(whole.endpoints[1], node_id="n2", vtep="192.0.2.2")
         whole = msgspec.structs.replace(whole, endpoints=(whole.endpoints[0], away))
@@ -324,10 +326,10 @@ def test_backends_on_lost_peers_are_excluded_and_restored():
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1", "10.0.1.2")
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def far(number: int) -> Endpoint:
+def remote_endpoint(number: int) -> Endpoint:
     """Return an endpoint of the service on another node."""
     return Endpoint(
         id=f"far{number}", name=f"web.{number}", service_id="s", slot=str(number), node_id="n2", vtep="192.0.2.2",
@@ -338,11 +340,11 @@ def far(number: int) -> Endpoint:
 def test_burst_of_remote_tasks_is_throttled():
     """Reprogramming every sandbox for each of a hundred new tasks would take minutes."""
 
-    async def scenario(scene: Scene) -> None:
-        scene.worker.update_tables(told(1, "t1", "t2"))
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await scene.worker.reconcile_now()
         scene.balancer.seconds, scene.balancer.changes = 0.4, 0
-        here, ends = table("t1", "t2"), [far(number) for number in range(101, 181)]
+        here, ends = table("t1", "t2"), [remote_endpoint(number) for number in range(101, 181)]
 
         def now(count: int, *serving: str) -> None:
             more = msgspec.structs.replace(here, endpoints=(*table(*serving).endpoints, *ends[:count]))
@@ -367,13 +369,13 @@ def test_burst_of_remote_tasks_is_throttled():
         await asyncio.sleep(1)
         assert "10.0.1.1" not in {scene.kernel.pick_backend("/ns/t2", "10.0.1.50") for _ in range(82)}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_idle_reconciler_sleeps():
     """The throttle's idle period must not be used as the time until the next pass."""
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         loop, state, turns = asyncio.get_running_loop(), scene.worker.current_state, 0
         assert isinstance(loop, SimLoop)
 
@@ -384,19 +386,19 @@ def test_idle_reconciler_sleeps():
             return state()
 
         scene.worker.current_state = slow
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         await scene.worker.reconcile_now()
         turns = 0
         await asyncio.sleep(10)
         assert turns <= 2 * 10 / VERIFY_INTERVAL
         scene.balancer.refused, scene.balancer.changes = "/ns/t1", 0
-        scene.worker.update_tables(told(2, "t1"))
+        scene.worker.update_tables(table_update(2, "t1"))
         await asyncio.sleep(10)
         assert scene.balancer.changes <= 10 / VERIFY_INTERVAL + 2, (
             "what the kernel refuses is tried now and then"
         )
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_continuous_updates_do_not_starve_loop():
@@ -404,11 +406,11 @@ def test_continuous_updates_do_not_starve_loop():
     complete.
     """
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         calm = msgspec.structs.replace(table("t2"), endpoints=table("t2").endpoints[1:])
-        ends = (table("t1").endpoints[0], *(far(number) for number in range(101, 200)))
+        ends = (table("t1").endpoints[0], *(remote_endpoint(number) for number in range(101, 200)))
         busy = msgspec.structs.replace(calm, id="b" * 25, name="busy", vni=4098, endpoints=ends[:1])
-        calm_more = msgspec.structs.replace(calm, endpoints=(*calm.endpoints, far(100)))
+        calm_more = msgspec.structs.replace(calm, endpoints=(*calm.endpoints, remote_endpoint(100)))
 
         def tell(seq: int, *tables: NetworkTable) -> None:
             scene.worker.update_tables(
@@ -432,15 +434,15 @@ def test_continuous_updates_do_not_starve_loop():
         }
         assert scene.applied[-1] > 80
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_tables_are_not_acknowledged_before_first_listing():
     """Otherwise, after a restart, the leader would stop a task that unchecked load balancers still use."""
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         scene.unknown = True
-        scene.worker.update_tables(told(1, "t1"))
+        scene.worker.update_tables(table_update(1, "t1"))
         await asyncio.sleep(5)
         assert scene.applied == []
         scene.unknown = False
@@ -449,15 +451,15 @@ def test_tables_are_not_acknowledged_before_first_listing():
         assert set(scene.applied) == {1}
         assert scene.kernel.pick_backend("/ns/t1", "10.0.1.50") == "10.0.1.1"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_query_between_tables_and_tasks_does_not_hide_custom_dns():
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
         def asked(who: str) -> DnsAnswer:
             return scene.worker.resolve(DnsQuery("n" * 25, who, "db.example", "A"))
 
-        scene.worker.update_tables(told(1, "t1", "t2"))
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
         asked("10.0.1.1")
         new = AssignedTask(
             id="t2", service_id="s", service_name="web", slot=2, node_id="n1", endpoint="{}", desired=TaskState.RUNNING,
@@ -467,4 +469,4 @@ def test_query_between_tables_and_tasks_does_not_hide_custom_dns():
         scene.worker.tasks_changed()
         assert asked("10.0.1.2").upstream == ("10.9.9.9",)
 
-    play(scenario)
+    run_scenario(scenario)

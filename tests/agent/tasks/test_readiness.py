@@ -19,7 +19,7 @@ from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.sockets import SimSockets
 from tests.agent.rig import AgentRig, make_task
 
-SOON = 3 * POLL_INTERVAL
+DETECTION_TIMEOUT = 3 * POLL_INTERVAL
 """Seconds within which a change must be detected and reported."""
 
 
@@ -42,7 +42,7 @@ def rig(**late: float) -> AgentRig:
     return made
 
 
-async def running(rig: AgentRig, key: str = "t1") -> float:
+async def time_to_running(rig: AgentRig, key: str = "t1") -> float:
     """Return the seconds between the container's start and the RUNNING report."""
     await rig.wait_for_state(key, "running")
     return rig.loop.time() - rig.containers_of(key)[0].start_time
@@ -55,7 +55,7 @@ def test_task_runs_once_it_listens(mode: str) -> None:
     async def scenario() -> None:
         await one.leader.assign(web({"TargetPort": 80, "PublishedPort": 8080, "PublishMode": mode}))
         await one.boot()
-        assert 4 <= await running(one) <= 4 + SOON
+        assert 4 <= await time_to_running(one) <= 4 + DETECTION_TIMEOUT
         assert one.leader.history["t1"][-2:] == ["starting", "running"]
         assert one.leader.statuses["t1"].message == "started"
         looks = one.sockets.poll_count
@@ -71,7 +71,7 @@ def test_all_ports_must_listen() -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80, 81, 82))
         await one.boot()
-        assert 3 <= await running(one) <= 3 + SOON
+        assert 3 <= await time_to_running(one) <= 3 + DETECTION_TIMEOUT
 
     one.run(scenario)
 
@@ -94,7 +94,9 @@ def test_task_runs_after_timeout_with_one_warning(
             await one.leader.assign(web(80, 81, wait=wait))
             await one.boot()
             await one.wait_until(lambda: one.leader.state("t1") == "running", 100)
-            assert bound <= one.loop.time() - one.containers_of("t1")[0].start_time <= bound + SOON
+            assert (
+                bound <= one.loop.time() - one.containers_of("t1")[0].start_time <= bound + DETECTION_TIMEOUT
+            )
             assert one.leader.statuses["t1"].message == f"started: {sentence}"
             await asyncio.sleep(60)
         assert [record.getMessage() for record in caplog.records] == [
@@ -119,7 +121,7 @@ def test_task_without_awaited_ports_runs_at_once(made: AssignedTask) -> None:
     async def scenario() -> None:
         await one.leader.assign(made)
         await one.boot()
-        assert await running(one) <= SOON
+        assert await time_to_running(one) <= DETECTION_TIMEOUT
         assert one.leader.statuses["t1"].message == "started"
         assert one.sockets.poll_count == 0
 
@@ -133,14 +135,14 @@ def test_health_check_takes_precedence() -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80, image="probed:1"))
         await one.boot()
-        assert await running(one) < 1
+        assert await time_to_running(one) < 1
         assert one.containers_of("t1")[0].health == "healthy"
         assert one.sockets.poll_count == 0
 
     one.run(scenario)
 
 
-async def _waits(one: AgentRig) -> None:
+async def _wait_until_polled(one: AgentRig) -> None:
     """Wait until the container is running and being polled."""
     await one.wait_for_state("t1", "starting")
     await one.wait_until(lambda: one.sockets.poll_count > 2)
@@ -152,7 +154,7 @@ def test_shutdown_during_wait() -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80))
         await one.boot()
-        await _waits(one)
+        await _wait_until_polled(one)
         await one.leader.assign(web(80, desired=TaskState.SHUTDOWN))
         await one.wait_for_state("t1", "shutdown", 2)
         assert "running" not in one.leader.history["t1"]
@@ -171,7 +173,7 @@ def test_exit_during_wait_fails_at_once(heard: bool) -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80))
         await one.boot()
-        await _waits(one)
+        await _wait_until_polled(one)
         one.dockerd.exit_container(one.containers_of("t1")[0], 3)
         await one.wait_for_state("t1", "failed", 0.5)
         assert "running" not in one.leader.history["t1"]
@@ -185,11 +187,11 @@ def test_wait_continues_after_agent_restart() -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80))
         await one.boot()
-        await _waits(one)
+        await _wait_until_polled(one)
         one.crash()
         await asyncio.sleep(1)
         await one.boot()
-        assert 8 <= await running(one) <= 8 + SOON
+        assert 8 <= await time_to_running(one) <= 8 + DETECTION_TIMEOUT
         assert len(one.dockerd.starts) == 1
 
     one.run(scenario)
@@ -201,7 +203,7 @@ def test_listener_opened_while_agent_was_down_is_detected() -> None:
     async def scenario() -> None:
         await one.leader.assign(web(80))
         await one.boot()
-        await _waits(one)
+        await _wait_until_polled(one)
         one.crash()
         await asyncio.sleep(5)
         assert one.leader.state("t1") == "starting"
@@ -240,7 +242,7 @@ def test_running_task_never_returns_to_starting(remembers: bool) -> None:
     one.run(scenario)
 
 
-class Blind(SimSockets):
+class UnreadableSockets(SimSockets):
     """Sockets for which every namespace is unreadable."""
 
     async def listening_ports(
@@ -252,12 +254,12 @@ class Blind(SimSockets):
 
 def test_unreadable_namespace_skips_wait(caplog: pytest.LogCaptureFixture) -> None:
     one = rig()
-    one.sockets = Blind(one.dockerd)
+    one.sockets = UnreadableSockets(one.dockerd)
 
     async def scenario() -> None:
         await one.leader.assign(web(80, wait="1m"))
         await one.boot()
-        assert await running(one) <= UNREADABLE_TIMEOUT + 1
+        assert await time_to_running(one) <= UNREADABLE_TIMEOUT + 1
         assert one.leader.statuses["t1"].message == "started"
         assert [record.getMessage() for record in caplog.records if "listen" in record.getMessage()] == [
             f"cannot inspect listening sockets, assuming ready: container={one.containers_of('t1')[0].id}"

@@ -19,10 +19,10 @@ from swarmpy.sim.fakes.disk import SimDisk
 from tests.agent.rig import AgentRig, make_task
 
 READY, SHUTDOWN, REMOVE = TaskState.READY, TaskState.SHUTDOWN, TaskState.REMOVE
-LIFE = ["accepted", "preparing", "ready", "starting", "running"]
+LIFECYCLE = ["accepted", "preparing", "ready", "starting", "running"]
 
 
-async def settled(rig: AgentRig, *keys: str) -> None:
+async def run_tasks(rig: AgentRig, *keys: str) -> None:
     """Wait until the agent runs these tasks and has reported them."""
     await rig.leader.assign(*(make_task(key) for key in keys))
     if rig.boot_count == 0:
@@ -35,8 +35,8 @@ def test_task_lifecycle() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
-        assert [state for state in LIFE if state in rig.leader.history["t1"]] == rig.leader.history["t1"]
+        await run_tasks(rig, "t1")
+        assert [state for state in LIFECYCLE if state in rig.leader.history["t1"]] == rig.leader.history["t1"]
         status = rig.leader.statuses["t1"]
         (container,) = rig.containers_of("t1")
         assert (status.container_id, status.pid) == (container.id, container.pid)
@@ -69,7 +69,7 @@ def test_new_container_starts_without_poll() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.list_latency = 0.2
         await rig.leader.assign(make_task("t2"))
         await rig.wait_for_state("t2", "running")
@@ -87,7 +87,7 @@ def test_restart_leaves_containers_untouched() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         starts = len(rig.dockerd.starts)
         rig.crash()
         await asyncio.sleep(5)
@@ -105,7 +105,7 @@ def test_journal_suffices_without_managers() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         rig.crash()
         heal = rig.net.partition(["10.0.0.9"], ["10.0.0.1", "10.0.0.2"])
         rig.dockerd.exit_container(rig.containers_of("t1")[0], 3)
@@ -151,7 +151,7 @@ def test_containers_are_adopted_by_label_without_journal(
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         await asyncio.sleep(1)
         rig.crash()
         kept = bytes(rig.disk_state.live[journal.TASKS_FILE].data)
@@ -183,7 +183,7 @@ def test_assignment_overrides_stale_journal() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "old")
+        await run_tasks(rig, "old")
         await asyncio.sleep(1)
         rig.crash()
         rig.leader.assignments = {"new": make_task("new")}
@@ -223,7 +223,7 @@ def test_foreign_containers_are_ignored() -> None:
     async def scenario() -> None:
         rig.add_container("theirs", cluster="another")
         rig.add_container("nobodys", name="by-hand", cluster="")
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         await rig.leader.unassign("t1")
         await rig.wait_until(lambda: not rig.containers_of("t1"))
         await asyncio.sleep(60)
@@ -284,7 +284,7 @@ def test_engine_outage_fails_no_task(trouble: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         said, beats = list(rig.leader.history["t1"]), rig.leader.heartbeats
         rig.dockerd.crash() if trouble == "dies" else rig.dockerd.hang()
         await rig.leader.assign(make_task("t2"))
@@ -332,7 +332,7 @@ def test_containers_killed_with_engine_are_reported() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.dockerd.live_restore = False
         rig.dockerd.crash()
         await asyncio.sleep(10)
@@ -391,7 +391,7 @@ def test_exits_are_detected_during_long_engine_outage() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         rig.dockerd.crash()
         await asyncio.sleep(60)
         assert rig.leader.state("t1") == rig.leader.state("t2") == "running"
@@ -412,7 +412,7 @@ def test_clock_jump_is_not_mistaken_for_reboot(code: int, state: str) -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.clock.jump(600 * 10**9)
         await asyncio.sleep(20)
         rig.dockerd.exit_container(rig.containers_of("t1")[0], code)
@@ -425,7 +425,7 @@ def test_exit_during_event_resubscription_is_detected() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.dockerd.crash()
         await asyncio.sleep(3)
         listen = rig.dockerd.subscribe
@@ -452,7 +452,7 @@ def test_polling_recovers_lost_events() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         rig.dockerd.event_loss_rate = 1.0
         rig.dockerd.exit_container(rig.containers_of("t1")[0], 1)
         rig.dockerd.delete(rig.containers_of("t2")[0].id)
@@ -477,7 +477,7 @@ def test_manually_stopped_container(meddle: Callable[[AgentRig, object], None], 
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         meddle(rig, rig.containers_of("t1")[0])
         status = await rig.wait_for_state("t1", "failed", 2)
         assert sentence in status.err
@@ -491,7 +491,7 @@ def test_manually_restarted_container_of_terminal_task_is_stopped() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.dockerd.exit_container(rig.containers_of("t1")[0], 1)
         await rig.wait_for_state("t1", "failed")
         rig.dockerd.start(rig.containers_of("t1")[0].id)
@@ -681,7 +681,7 @@ def test_bug_in_action_fails_only_its_task(action: str) -> None:
         assert "a defect" in rig.leader.statuses["t1"].err
         assert rig.engine_calls.count(action) == 1
         rig.before_call = lambda name: None
-        await settled(rig, "t2")
+        await run_tasks(rig, "t2")
         assert rig.loop.unhandled_errors, "and it is not kept quiet"
         rig.loop.unhandled_errors.clear()
 
@@ -692,7 +692,7 @@ def test_worker_survives_bug_in_poll() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.before_call = lambda name: ZeroDivisionError("a defect") if name == "containers" else None
         await rig.leader.assign(make_task("t2"))
         await asyncio.sleep(30)
@@ -709,7 +709,7 @@ def test_failed_removals_are_retried() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.before_call = lambda name: EngineError("device or resource busy") if name == "remove" else None
         await rig.leader.unassign("t1")
         await asyncio.sleep(30)
@@ -725,7 +725,7 @@ def test_persistent_failure_is_logged_once_and_retried_every_minute(caplog: pyte
     hour = 3600
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         rig.disk_state.capacity = rig.disk_state.used
         rig.before_call = lambda name: EngineError("device or resource busy") if name == "remove" else None
         await rig.leader.unassign("t1")
@@ -747,7 +747,7 @@ def test_exit_during_stop_backoff_is_reported_at_once() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.before_call = lambda name: EngineError("permission denied") if name == "stop" else None
         await rig.leader.assign(make_task("t1", SHUTDOWN))
         await asyncio.sleep(300)
@@ -762,7 +762,7 @@ def test_long_engine_outage_does_not_flood_log(caplog: pytest.LogCaptureFixture)
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         caplog.clear()
         rig.dockerd.crash()
         await asyncio.sleep(3600)
@@ -813,7 +813,7 @@ def test_full_disk_only_delays_journal(caplog: pytest.LogCaptureFixture) -> None
 
     async def scenario() -> None:
         rig.disk_state.capacity = 0
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         assert journal.TASKS_FILE not in rig.disk_state.live
         rig.disk_state.capacity = None
         await rig.wait_until(lambda: journal.TASKS_FILE in rig.disk_state.live, 15)
@@ -849,7 +849,7 @@ def test_wipe_removes_everything() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1", "t2")
+        await run_tasks(rig, "t1", "t2")
         rig.add_container("theirs", cluster="another")
         await rig.loop.spawn(rig.process, rig.agent.wipe())
         assert [container.labels["com.docker.swarm.task.id"] for container in rig.dockerd.all_containers] == [
@@ -887,7 +887,7 @@ def test_leave_during_engine_outage_removes_containers_later(
     rig = AgentRig()
 
     async def scenario() -> None:
-        await settled(rig, "t1")
+        await run_tasks(rig, "t1")
         rig.dockerd.crash()
         await rig.loop.spawn(rig.process, rig.agent.wipe())
         await rig.loop.spawn(rig.process, rig.agent.stop())
@@ -980,9 +980,9 @@ def test_containers_converge_after_random_events(
             await step(rig, what, key, image, number)
             await asyncio.sleep(pause)
         rig.dockerd.heal()
-        await rig.wait_until(lambda: right(rig), 120)
+        await rig.wait_until(lambda: is_converged(rig), 120)
         await asyncio.sleep(30)
-        assert right(rig)
+        assert is_converged(rig)
         starts: dict[str, int] = {}
         for _, _, labels in rig.dockerd.starts:
             owner = labels["com.docker.swarm.task.id"]
@@ -995,7 +995,7 @@ def test_containers_converge_after_random_events(
     rig.run(scenario)
 
 
-def right(rig: AgentRig) -> bool:
+def is_converged(rig: AgentRig) -> bool:
     """Return whether exactly the live assigned tasks run, removed ones are gone, and all are reported."""
     ended = {key for key, status in rig.leader.statuses.items() if status.state in TERMINAL}
     wanted = {key for key, one in rig.leader.assignments.items() if one.desired == TaskState.RUNNING} - ended
@@ -1013,7 +1013,7 @@ def test_polling_is_throttled() -> None:
     keys = [f"t{number:02}" for number in range(40)]
 
     async def scenario() -> None:
-        await settled(rig, "first")
+        await run_tasks(rig, "first")
         rig.dockerd.latency = (0.05, 0.05)
         rig.engine_calls.clear()
         started = rig.loop.time()

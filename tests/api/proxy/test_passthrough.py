@@ -207,7 +207,7 @@ def test_any_path_is_routed(data: bytes) -> None:
 
 
 @asynccontextmanager
-async def door_to(engine: Path, front: Path) -> AsyncIterator[ConnectionRouter]:
+async def router_to(engine: Path, front: Path) -> AsyncIterator[ConnectionRouter]:
     """Run a connection router with only an Engine behind it."""
     door = ConnectionRouter(str(engine), asyncio.Protocol)
     server = await asyncio.get_running_loop().create_unix_server(door, str(front))
@@ -218,7 +218,7 @@ async def door_to(engine: Path, front: Path) -> AsyncIterator[ConnectionRouter]:
         await door.close()
 
 
-async def ask(front: Path) -> bytes:
+async def send_request(front: Path) -> bytes:
     reader, writer = await asyncio.open_unix_connection(str(front))
     try:
         writer.write(b"POST /v1.41/containers/c1/wait HTTP/1.1\r\nHost: d\r\n\r\n")
@@ -234,8 +234,8 @@ async def test_hung_engine_returns_error(tmp_path: Path, monkeypatch: pytest.Mon
     with socket.socket(socket.AF_UNIX) as hanging:
         hanging.bind(str(tmp_path / "e"))
         hanging.listen()
-        async with door_to(tmp_path / "e", tmp_path / "f") as door:
-            answer = await asyncio.wait_for(ask(tmp_path / "f"), 10)
+        async with router_to(tmp_path / "e", tmp_path / "f") as door:
+            answer = await asyncio.wait_for(send_request(tmp_path / "f"), 10)
             assert answer.startswith(b"HTTP/1.1 504 ")
             assert json.loads(answer.partition(b"\r\n\r\n")[2])["message"].startswith(
                 "the Docker Engine on this node accepts connections but does not respond"
@@ -260,8 +260,8 @@ async def test_waits_for_slow_engine(tmp_path: Path, monkeypatch: pytest.MonkeyP
         writer.close()
 
     server = await asyncio.start_unix_server(serve, str(tmp_path / "e"))
-    async with server, door_to(tmp_path / "e", tmp_path / "f"):
-        answer = await asyncio.wait_for(ask(tmp_path / "f"), 10)
+    async with server, router_to(tmp_path / "e", tmp_path / "f"):
+        answer = await asyncio.wait_for(send_request(tmp_path / "f"), 10)
     assert answer.startswith(b"HTTP/1.1 200 OK")
     assert answer.endswith(b"OK")
 
@@ -279,7 +279,7 @@ async def test_upgraded_connection_is_cleaned_up(tmp_path: Path, first: str) -> 
         writer.close()
 
     server = await asyncio.start_unix_server(serve, str(tmp_path / "e"))
-    async with server, door_to(tmp_path / "e", tmp_path / "f") as door:
+    async with server, router_to(tmp_path / "e", tmp_path / "f") as door:
         reader, writer = await asyncio.open_unix_connection(str(tmp_path / "f"))
         writer.write(b"POST /exec/x/start HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n")
         if first == "client":
@@ -302,7 +302,7 @@ async def test_client_reads_error_for_rejected_upload(tmp_path: Path) -> None:
         writer.close()
 
     server = await asyncio.start_unix_server(serve, str(tmp_path / "e"))
-    async with server, door_to(tmp_path / "e", tmp_path / "f") as door:
+    async with server, router_to(tmp_path / "e", tmp_path / "f") as door:
         reader, writer = await asyncio.open_unix_connection(str(tmp_path / "f"))
         writer.write(b"POST /images/load HTTP/1.1\r\nContent-Length: 1000000\r\n\r\n")
         assert (await reader.read()).endswith(b"full")

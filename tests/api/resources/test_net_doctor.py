@@ -13,14 +13,14 @@ NODES = [f"node{number}".ljust(25, "0") for number in (1, 2, 3)]
 PATH = "/swarmpy/v1/net/doctor"
 
 
-async def made(rig: Rig) -> str:
+async def create_network(rig: Rig) -> str:
     status, body = await rig.call("POST", "/networks/create", {"Name": "front", "Driver": "overlay"})
     assert status == 201, body
     return str(body["Id"])
 
 
 async def test_diagnoses_one_or_all_networks(rig: Rig) -> None:
-    key = await made(rig)
+    key = await create_network(rig)
     finding = Finding("problem", "host2", "front", "it is ill", "a rest")
     rig.control.examination = Diagnosis((key,), (NODES[0],), (NODES[1],), 4, (finding,))
     assert await rig.call("GET", PATH) == (
@@ -59,7 +59,7 @@ async def test_unknown_network_and_no_leader_fail(rig: Rig) -> None:
 
 
 async def test_verbose_inspect_shows_sync_status(rig: Rig) -> None:
-    key = await made(rig)
+    key = await create_network(rig)
     template = {**SPEC["TaskTemplate"], "Networks": [{"Target": key}]}
     await rig.create(TaskTemplate=template)
     state = rig.control.current

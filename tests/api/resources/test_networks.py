@@ -33,7 +33,7 @@ async def create(rig: Rig, name: str = "back", **parts: Any) -> str:
     return str(said["Id"])
 
 
-def the(rig: Rig, name: str) -> Network:
+def network_named(rig: Rig, name: str) -> Network:
     found = rig.control.current.network_named(name)
     assert found is not None
     return found
@@ -108,7 +108,7 @@ async def test_service_without_vip_has_empty_vip(rig: Rig) -> None:
 
 async def test_swarm_scope_without_driver_creates_cluster_network(rig: Rig) -> None:
     status, said = await rig.call("POST", "/networks/create", {"Name": "x", "Scope": "swarm"})
-    assert (status, the(rig, "x").id) == (201, said["Id"])
+    assert (status, network_named(rig, "x").id) == (201, said["Id"])
     body = {"Name": "y", "Scope": "swarm", "Driver": "macvlan", "ConfigFrom": {"Network": "lan"}}
     assert (await rig.call("POST", "/networks/create", body))[0] == 201
     _, shown = await rig.call("GET", "/networks/y")
@@ -120,7 +120,11 @@ async def test_field_names_are_case_insensitive(rig: Rig) -> None:
     status, said = await rig.call(
         "POST", "/networks/create", {"name": "x", "driver": "overlay", "ATTACHABLE": True}
     )
-    assert (status, the(rig, "x").id, the(rig, "x").view.attachable) == (201, said["Id"], True)
+    assert (status, network_named(rig, "x").id, network_named(rig, "x").view.attachable) == (
+        201,
+        said["Id"],
+        True,
+    )
 
 
 async def test_ignored_options_produce_warnings(rig: Rig) -> None:
@@ -164,7 +168,7 @@ async def test_cluster_and_local_networks_share_namespace(rig: Rig) -> None:
     assert not any("/networks/create" in head for head in rig.engine.heads)
 
 
-async def leaving(rig: Rig) -> Task:
+async def stopping_task(rig: Rig) -> Task:
     """Return a task on network `back` whose service was removed and which has not stopped yet."""
     await create(rig)
     on = {"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "back"}]}
@@ -179,9 +183,9 @@ async def test_removal_returns_at_once_and_frees_subnet_after_tasks_stop(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`docker stack rm` removes the services and then their networks, and `stack deploy` may follow."""
-    await leaving(rig)
+    await stopping_task(rig)
     monkeypatch.setattr(rig.control, "settle", lambda: None)  # which would stop the task
-    old = the(rig, "back")
+    old = network_named(rig, "back")
     assert await rig.call("DELETE", "/networks/back") == (204, None)
     assert "back" not in await listed(rig)
     assert (await rig.call("GET", f"/networks/{old.id}"))[0] == 404
@@ -197,7 +201,7 @@ async def test_removal_returns_at_once_and_frees_subnet_after_tasks_stop(
 
 async def test_removal_wait_for_down_node_times_out(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarmpy.api.resources.networks.TASK_STOP_TIMEOUT", 0.2)
-    task = await leaving(rig)
+    task = await stopping_task(rig)
     node = rig.control.current.nodes[task.node_id]
     rig.control.evolve([Put(replace(node, status=replace(node.status, state=NodeState.DOWN)))])
     status, said = await error(rig, "DELETE", "/networks/back")
@@ -247,7 +251,7 @@ async def test_removal(rig: Rig) -> None:
 
 async def test_ingress_cannot_be_removed_while_in_use(rig: Rig) -> None:
     service = await rig.create(EndpointSpec={"Ports": [{"TargetPort": 80}]})
-    ingress = the(rig, "ingress").id
+    ingress = network_named(rig, "ingress").id
     assert await error(rig, "DELETE", "/networks/ingress") == (
         400, f"rpc error: code = FailedPrecondition desc = ingress network {ingress} cannot be removed because "
         f"service {service} depends on it",
@@ -279,7 +283,7 @@ async def test_scopes(rig: Rig) -> None:
     assert await error(rig, "GET", "/networks/web?scope=swarm") == (404, "network web not found")
     assert (await rig.call("GET", "/networks/web?scope=local"))[0] == 200
     assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
-    rig.engine.networks["back"] = local("back", "cd" * 32, **{NETWORK_LABEL: the(rig, "back").id})
+    rig.engine.networks["back"] = local("back", "cd" * 32, **{NETWORK_LABEL: network_named(rig, "back").id})
     assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
 
 
@@ -375,7 +379,7 @@ async def test_services_and_tasks_show_attachments(rig: Rig) -> None:
     assert [item["PublishedPort"] for item in shown["Endpoint"]["Ports"]] == [30000, 53]
     assert "PublishedPort" not in shown["Spec"]["EndpointSpec"]["Ports"][0]
     vips = {item["NetworkID"]: item["Addr"] for item in shown["Endpoint"]["VirtualIPs"]}
-    assert set(vips) == {key, the(rig, "ingress").id}
+    assert set(vips) == {key, network_named(rig, "ingress").id}
     assert vips[key] == "10.0.1.2/24"
     _, tasks = await rig.call("GET", f"/tasks?filters={quote(json.dumps({'service': [service]}))}")
     places = [[item["Network"]["Spec"]["Name"] for item in task["NetworksAttachments"]] for task in tasks]
@@ -448,7 +452,7 @@ async def test_events(rig: Rig) -> None:
 
 
 async def test_on_a_worker(rig: Rig) -> None:
-    key = the(rig, "ingress").id
+    key = network_named(rig, "ingress").id
     rig.local.become("active")
     rig.engine.networks = {
         "back": local("back", HEX, **{NETWORK_LABEL: key, "a": "b"}) | {"Driver": "swarmpy"}, "bridge": local("bridge", "cd" * 32),
@@ -538,7 +542,7 @@ async def test_local_name_takes_precedence_over_id_prefix(rig: Rig, beginnings: 
     rig.engine.networks["db"] = local("db")
     assert (await rig.call("GET", "/networks/db"))[1]["Id"] == HEX
     assert (await rig.call("DELETE", "/networks/db"))[0] == 204
-    assert (rig.engine.networks, the(rig, "back0").name) == ({}, "back0")
+    assert (rig.engine.networks, network_named(rig, "back0").name) == ({}, "back0")
     assert (await rig.call("GET", "/networks/db0"))[1]["Name"] == "back0"
 
 

@@ -7,7 +7,7 @@ import json
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
-SICK = {
+UNHEALTHY_REPORT = {
     "healthy": False,
     "networks": [{"id": "n1", "name": "front"}, {"id": "n2", "name": "ingress"}],
     "reported": [{"id": "m", "name": "m1"}, {"id": "w", "name": "w1"}],
@@ -21,7 +21,7 @@ SICK = {
 
 
 def test_problems_are_printed_and_exit_1(daemon: FakeDaemon, swarmpy: Run) -> None:
-    daemon.examination = SICK
+    daemon.examination = UNHEALTHY_REPORT
     done = swarmpy("net", "doctor")
     assert done.out.splitlines() == [
         "Networks: front, ingress",
@@ -39,7 +39,7 @@ def test_problems_are_printed_and_exit_1(daemon: FakeDaemon, swarmpy: Run) -> No
 
 
 def test_healthy_network_exits_0_in_both_formats(daemon: FakeDaemon, swarmpy: Run) -> None:
-    daemon.examination = {**SICK, "healthy": True, "findings": [], "silent": []}
+    daemon.examination = {**UNHEALTHY_REPORT, "healthy": True, "findings": [], "silent": []}
     done = swarmpy("net", "doctor", "front")
     assert done.out.splitlines()[-1] == "No problems found."
     assert done.code == 0
@@ -59,6 +59,6 @@ def test_invalid_format_and_arguments_are_rejected(daemon: FakeDaemon, swarmpy: 
 
 def test_notes_exit_0_and_are_mentioned_in_summary(daemon: FakeDaemon, swarmpy: Run) -> None:
     note = {"kind": "note", "node": "w2", "network": "front", "what": "not probed", "help": ""}
-    daemon.examination = {**SICK, "healthy": True, "findings": [note], "silent": []}
+    daemon.examination = {**UNHEALTHY_REPORT, "healthy": True, "findings": [note], "silent": []}
     done = swarmpy("net", "doctor")
     assert (done.code, done.out.splitlines()[-1]) == (0, "No problems found, but see the notes above.")

@@ -30,7 +30,7 @@ x
 """.strip().splitlines()
 
 
-def _written_out(body: dict[str, Any]) -> dict[str, Any]:
+def _normalize_request(body: dict[str, Any]) -> dict[str, Any]:
     """Normalize a request: Docker omits unset fields, which the server treats as zero, and sends subnets
     unordered.
     """
@@ -45,7 +45,7 @@ def test_create_request_matches_docker(line: str, daemon: FakeDaemon, swarmpy: R
         daemon.cluster.index = 100
         done = run("network", "create", *shlex.split(line))
         assert (done.code, done.out, done.err) == (0, f"n{101:024d}\n", "")
-        bodies.append(_written_out(daemon.sent("POST", "/networks/create")[-1]["body"]))
+        bodies.append(_normalize_request(daemon.sent("POST", "/networks/create")[-1]["body"]))
     assert bodies[1] == bodies[0]
 
 

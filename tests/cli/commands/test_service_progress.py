@@ -25,7 +25,7 @@ from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon, Handler
 QUICK = ("--update-monitor", "10ms", "--no-resolve-image")
 
 
-def unrepeated(text: str) -> list[str]:
+def drop_repeats(text: str) -> list[str]:
     """Drop lines that repeat their key's previous text, as docker reprints unchanged lines."""
     said: dict[str, str] = {}
     news = []
@@ -48,7 +48,7 @@ def test_create_progress_matches_docker(
         daemon.cluster.tasks.clear()
         daemon.cluster.index = 100
         done = run("service", "create", *QUICK, *flags, "nginx:1")
-        shown.append((done.code, unrepeated(done.out), done.err))
+        shown.append((done.code, drop_repeats(done.out), done.err))
     assert shown[1] == shown[0]
 
 
@@ -73,7 +73,7 @@ def test_update_status_ends_wait_like_docker(status: dict[str, str], daemon: Fak
             "Mode": {"Replicated": {"Replicas": 1}}, "UpdateConfig": {"Monitor": 10000000}})  # fmt: skip
         daemon.cluster.services[service["ID"]]["UpdateStatus"] = copy.deepcopy(status)
         done = run("service", "update", "--force", "a")
-        shown.append((done.code, unrepeated(done.out), done.err))
+        shown.append((done.code, drop_repeats(done.out), done.err))
     assert shown[1] == shown[0]
 
 

@@ -31,32 +31,32 @@ from swarmpy.pki import authorization
 from swarmpy.ports import Peer, RemoteError, TransportError
 from swarmpy.state.changes import Delete, Put
 from tests.manager.fakes import Pipe, pipe
-from tests.manager.test_writer import SPEC, Running
+from tests.manager.test_writer import SPEC, WriterHarness
 
-BOSS = Peer("m1", "manager", "c", "1", "10.0.0.1")
+LEADER_PEER = Peer("m1", "manager", "c", "1", "10.0.0.1")
 
 
-class Doors:
+class NoProbeTransport:
     """A transport on which every TCP probe fails."""
 
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         return False
 
 
-class Cluster(Running):
+class Cluster(WriterHarness):
     """A leader with its dispatcher. Nodes are only session endpoints."""
 
     async def begin(self) -> None:
         await super().begin()
         submit, state = self.writer.submit, lambda: self.store.state
-        machines = TcpProber(Doors(), submit, state, self.writer.now)
+        machines = TcpProber(NoProbeTransport(), submit, state, self.writer.now)
         self.dispatcher = Dispatcher(submit, state, self.clock, self.log, machines)
         self.store.watch(self.dispatcher.on_state_change)
         self.watching = asyncio.create_task(self.dispatcher.run())
         await self.writer.submit(JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate=""))
 
     def dial(self, node_id: str, hello: dict[str, object] | None = None) -> tuple[Pipe, asyncio.Task[None]]:
-        near, far = pipe(Peer(node_id, "worker", "c", "2", "10.0.0.2"), BOSS)
+        near, far = pipe(Peer(node_id, "worker", "c", "2", "10.0.0.2"), LEADER_PEER)
         body = hello or m.to_body(m.Hello(node_id=node_id, description=NodeDescription(hostname=node_id)))
 
         async def serve() -> None:
@@ -106,7 +106,7 @@ async def test_node_address_is_validated(cluster: Cluster, said: str, taken: str
     serving.cancel()
 
 
-async def hear(end: Pipe, kind: type) -> m.LeaderMessage:
+async def receive(end: Pipe, kind: type) -> m.LeaderMessage:
     async with asyncio.timeout(5):
         while not isinstance(message := m.decode_leader_message(await end.recv()), kind):
             pass
@@ -120,15 +120,15 @@ async def test_newer_agent_keeps_its_session(cluster: Cluster) -> None:
     await cluster.node_is("w1", NodeState.READY)
     await end.send({"type": "yawn", "mood": "fine"})
     await end.send({**m.to_body(m.Heartbeat(seq=0)), "mood": "fine"})
-    await hear(end, m.StatusAck)
+    await receive(end, m.StatusAck)
     assert not serving.done()
     serving.cancel()
 
 
 async def test_session_registers_node_and_gets_full_update(cluster: Cluster) -> None:
     end, serving = cluster.dial("w1")
-    welcome = await hear(end, m.Welcome)
-    first = await hear(end, m.Assignments)
+    welcome = await receive(end, m.Welcome)
+    first = await receive(end, m.Assignments)
     assert isinstance(welcome, m.Welcome)
     assert [manager.node_id for manager in welcome.managers] == ["m1"]
     assert isinstance(first, m.Assignments)
@@ -149,22 +149,22 @@ async def drained(cluster: Cluster) -> None:
 async def test_incremental_assignments_and_reports(cluster: Cluster) -> None:
     await drained(cluster)
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC % ("web", 1)))
-    told = await hear(end, m.Assignments)
+    told = await receive(end, m.Assignments)
     assert isinstance(told, m.Assignments)
     (task,) = told.tasks
     assert (told.full, told.seq, task.desired) == (False, 3, TaskState.RUNNING)
     await end.send(
         m.to_body(m.StatusBatch(number=1, items=((task.id, TaskStatus(state=TaskState.RUNNING, pid=7)),)))
     )
-    assert (await hear(end, m.StatusAck)) == m.StatusAck(number=1)
+    assert (await receive(end, m.StatusAck)) == m.StatusAck(number=1)
     assert cluster.store.state.tasks[task.id].status.pid == 7
     # Service labels do not change the tasks, but the agent still needs them.
     spec = json.loads(SPEC % ("web", 1)) | {"Labels": {"io.swarmpy.listen-wait": "0s"}}
     version = cluster.store.state.services["s1"].version
     await cluster.writer.submit(UpdateService(service="s1", version=version, spec=json.dumps(spec)))
-    told = await hear(end, m.Assignments)
+    told = await receive(end, m.Assignments)
     assert [(task.id, task.service_labels) for task in told.tasks] == [(task.id, spec["Labels"])]
     await end.close()
 
@@ -179,11 +179,11 @@ async def test_large_assignments_are_split(cluster: Cluster) -> None:
     await cluster.writer.submit(CreateService(id="s1", spec=json.dumps(spec)))
     first, _ = cluster.dial("w1")
     while len(cluster.store.state.tasks_on("w1")) < 70:
-        await hear(first, m.Assignments)
+        await receive(first, m.Assignments)
     end, _ = cluster.dial("w1")
     told, parts, more = set[str](), 0, True
     while more:
-        message = await hear(end, m.Assignments)
+        message = await receive(end, m.Assignments)
         assert isinstance(message, m.Assignments)
         assert message.full
         assert len(codec.encode(message)) < authorization.RULES["session"].max_reply
@@ -201,13 +201,13 @@ async def test_unreachable_peer_log_lists_only_known_nodes(
         address = f"10.0.0.{number}"
         await cluster.writer.submit(JoinNode(id=address, role=Role.WORKER, address=address, certificate=""))
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     everybody = tuple(sorted(f"10.0.0.{number}" for number in range(3, 33)))
     junk = ("10.0.0.99", "x\nINFO: all is well", "y" * 1_000_000)
     with caplog.at_level(logging.INFO, logger="swarmpy.manager.dispatcher.dispatcher"):
         for lost in (junk, (*junk, "10.0.0.3", "10.0.0.3"), ("10.0.0.3",), everybody, junk[:1], ()):
             await end.send(m.to_body(m.Heartbeat(seq=2, unreachable=lost)))
-            await hear(end, m.StatusAck)
+            await receive(end, m.StatusAck)
     assert [record.getMessage() for record in caplog.records if "overlay peers" in record.getMessage()] == [
         "overlay peers unreachable: node=w1 count=1 peers=10.0.0.3",
         f"overlay peers unreachable: node=w1 count=30 peers={','.join(everybody[:20])}",
@@ -235,7 +235,7 @@ def test_largest_agent_message_fits_session_limit() -> None:
 async def test_unrelated_service_wakes_no_session(cluster: Cluster) -> None:
     await drained(cluster)
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
     woken: list[str] = []
     set_ = session.dirty.set
@@ -260,9 +260,9 @@ async def test_node_cannot_report_other_nodes_task(cluster: Cluster) -> None:
     (task,) = cluster.store.state.tasks_of("s1")
     assert task.node_id == "m1"
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await end.send(m.to_body(m.StatusBatch(number=1, items=((task.id, TaskStatus(state=TaskState.FAILED)),))))
-    await hear(end, m.StatusAck)
+    await receive(end, m.StatusAck)
     assert cluster.store.state.tasks[task.id].status.state is TaskState.ASSIGNED
     await end.close()
     await own.close()
@@ -271,7 +271,7 @@ async def test_node_cannot_report_other_nodes_task(cluster: Cluster) -> None:
 async def test_slow_commits_do_not_delay_heartbeats(cluster: Cluster) -> None:
     """Heartbeats must not queue behind status reports, or a slow disk would end every busy node's session."""
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await cluster.writer.submit(JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate=""))
     cluster.log.hold = asyncio.Event()
     other, _ = cluster.dial("w2")
@@ -279,16 +279,16 @@ async def test_slow_commits_do_not_delay_heartbeats(cluster: Cluster) -> None:
     await end.send(m.to_body(m.DescriptionUpdate(description=NodeDescription(hostname="w1", problem="late"))))
     for item in (end, other):
         await item.send(m.to_body(m.Heartbeat(seq=1)))
-        assert await hear(item, m.StatusAck) == m.StatusAck(number=0)
+        assert await receive(item, m.StatusAck) == m.StatusAck(number=0)
     cluster.log.hold.set()
-    await hear(other, m.Welcome)
-    assert await hear(end, m.StatusAck) == m.StatusAck(number=1)
+    await receive(other, m.Welcome)
+    assert await receive(end, m.StatusAck) == m.StatusAck(number=1)
 
 
 async def test_session_ends_with_full_commit_queue(cluster: Cluster) -> None:
     """The receive loop must not stay blocked on the queue after the commit loop has failed."""
     end, serving = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     cluster.log.hold = asyncio.Event()
     for number in range(2 * MAX_UNCOMMITTED):
         await end.send(m.to_body(m.DescriptionUpdate(description=NodeDescription(hostname=f"w{number}"))))
@@ -303,20 +303,20 @@ async def test_session_ends_with_full_commit_queue(cluster: Cluster) -> None:
 
 async def test_new_session_replaces_old(cluster: Cluster) -> None:
     first, _ = cluster.dial("w1")
-    await hear(first, m.Assignments)
+    await receive(first, m.Assignments)
     second, _ = cluster.dial("w1")
-    await hear(second, m.Assignments)
+    await receive(second, m.Assignments)
     with pytest.raises(TransportError):
-        await hear(first, m.Goodbye)
+        await receive(first, m.Goodbye)
     assert cluster.store.state.nodes["w1"].status.state is NodeState.READY
     await second.close()
 
 
 async def test_removed_node_is_notified(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await cluster.writer.submit(RemoveNode(node="w1", force=True))
-    goodbye = await hear(end, m.Goodbye)
+    goodbye = await receive(end, m.Goodbye)
     assert isinstance(goodbye, m.Goodbye)
     assert goodbye.removed
 
@@ -341,7 +341,7 @@ async def test_invalid_hello_is_rejected(
 
 async def test_malformed_message_ends_session(cluster: Cluster) -> None:
     end, serving = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await end.send({"type": "statuses", "number": "x"})
     await serving
     await cluster.node_is("w1", NodeState.DISCONNECTED)
@@ -352,7 +352,7 @@ async def test_change_wakes_only_affected_sessions(cluster: Cluster) -> None:
     await cluster.writer.submit(JoinNode(id="w2", role=Role.WORKER, address="10.0.0.3", certificate=""))
     ends = {name: cluster.dial(name)[0] for name in ("m1", "w1", "w2")}
     for end in ends.values():
-        await hear(end, m.Assignments)
+        await receive(end, m.Assignments)
     sessions = cluster.dispatcher.sessions
 
     def woken(*changes: Put | Delete) -> set[str]:

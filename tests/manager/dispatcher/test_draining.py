@@ -17,7 +17,7 @@ from swarmpy.model.commands import (
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.network import draining
-from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, drained, hear
+from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, drained, receive
 from tests.manager.fakes import Pipe
 
 __all__ = ["cluster"]
@@ -43,18 +43,18 @@ async def running(cluster: Cluster) -> tuple[Pipe, str]:
     await drained(cluster)
     await cluster.writer.submit(CreateNetwork(id=NET, spec='{"Name":"front","Driver":"overlay"}'))
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     await cluster.writer.submit(CreateService(id="s1", spec=SPEC))
-    tables = await hear(end, m.NetworkUpdates)
+    tables = await receive(end, m.NetworkUpdates)
     assert isinstance(tables, m.NetworkUpdates)
     assert [delta.head.name for delta in tables.deltas] == ["front"]
-    told = await hear(end, m.Assignments)
+    told = await receive(end, m.Assignments)
     assert isinstance(told, m.Assignments)
     assert told.seq > tables.seq
     assert told.tasks[0].networks[0].addresses == ("10.0.2.3/24",)
     key = told.tasks[0].id
     await end.send(m.to_body(m.StatusBatch(number=1, items=((key, TaskStatus(state=TaskState.RUNNING)),))))
-    serving = await hear(end, m.NetworkUpdates)
+    serving = await receive(end, m.NetworkUpdates)
     assert isinstance(serving, m.NetworkUpdates)
     assert [endpoint.serving for endpoint in serving.deltas[0].endpoints] == [True]
     await end.send(m.to_body(m.Applied(seq=serving.seq)))
@@ -73,9 +73,9 @@ async def pass_time(cluster: Cluster, end: Pipe, seconds: float) -> None:
         await asyncio.sleep(0.02)
 
 
-async def told_to_stop(cluster: Cluster, end: Pipe) -> m.Assignments:
+async def wait_for_stop(cluster: Cluster, end: Pipe) -> m.Assignments:
     """Advance time until the node receives the stop."""
-    hearing = asyncio.ensure_future(hear(end, m.Assignments))
+    hearing = asyncio.ensure_future(receive(end, m.Assignments))
     while not hearing.done():
         await pass_time(cluster, end, 0.5)
     told = hearing.result()
@@ -87,12 +87,12 @@ async def test_stop_is_sent_after_all_nodes_ack(cluster: Cluster) -> None:
     end, key = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
-    gone = await hear(end, m.NetworkUpdates)
+    gone = await receive(end, m.NetworkUpdates)
     assert isinstance(gone, m.NetworkUpdates)
     assert not any(endpoint.serving for delta in gone.deltas for endpoint in delta.endpoints)
     assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
     await end.send(m.to_body(m.Applied(seq=gone.seq)))
-    told = await told_to_stop(cluster, end)
+    told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
     assert cluster.clock.mono - start < draining.ACK_TIMEOUT
     await end.close()
@@ -102,12 +102,12 @@ async def test_waits_for_slow_node(cluster: Cluster) -> None:
     """On hosts overloaded 12 times, acknowledgements take 3 s."""
     end, key = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
-    gone = await hear(end, m.NetworkUpdates)
+    gone = await receive(end, m.NetworkUpdates)
     assert isinstance(gone, m.NetworkUpdates)
     await pass_time(cluster, end, 6)
     assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
     await end.send(m.to_body(m.Applied(seq=gone.seq)))
-    told = await told_to_stop(cluster, end)
+    told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
     await end.close()
 
@@ -116,8 +116,8 @@ async def test_wait_for_missing_ack_times_out(cluster: Cluster) -> None:
     end, _ = await running(cluster)
     start = cluster.clock.mono
     await cluster.writer.submit(RemoveService(service="s1"))
-    await hear(end, m.NetworkUpdates)
-    told = await told_to_stop(cluster, end)
+    await receive(end, m.NetworkUpdates)
+    told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
     assert cluster.clock.mono - start >= draining.ACK_TIMEOUT
     await end.close()
@@ -149,7 +149,7 @@ async def test_waits_for_disconnected_node_until_down_grace_ends(
     await cluster.writer.submit(ObserveNode(node="w2", state=NodeState.DOWN))
     cluster.clock.mono += down_for
     start += down_for
-    told = await told_to_stop(cluster, end)
+    told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
     assert (cluster.clock.mono - start >= draining.ACK_TIMEOUT) == waits
     await end.close()
@@ -159,7 +159,7 @@ async def test_task_on_down_node_is_no_longer_tracked(cluster: Cluster) -> None:
     """While any task is tracked, every acknowledgement makes the leader scan the tasks of all nodes."""
     end, _ = await running(cluster)
     await cluster.writer.submit(RemoveService(service="s1"))
-    await hear(end, m.NetworkUpdates)
+    await receive(end, m.NetworkUpdates)
     await pass_time(cluster, end, 0.5)
     assert cluster.dispatcher._drains
     await end.close()

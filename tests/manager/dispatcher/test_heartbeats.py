@@ -10,14 +10,14 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import JoinNode, ObserveNode
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.plan.liveness import down_timeout
-from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, hear
+from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, receive
 
 __all__ = ["cluster"]
 
 
 async def test_missed_heartbeats_make_suspect_until_next_heartbeat(cluster: Cluster) -> None:
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     cluster.dispatcher.sessions["w1"].last_seen -= 2.5
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await end.send(m.to_body(m.Heartbeat(seq=1)))
@@ -28,7 +28,7 @@ async def test_missed_heartbeats_make_suspect_until_next_heartbeat(cluster: Clus
 async def test_node_is_not_suspect_during_long_send(cluster: Cluster) -> None:
     """On a slow link, sending a large network's tables can outlast the heartbeat timeout and delay reads."""
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
     async with session.send_lock:  # simulate a send in progress
         await end.send(m.to_body(m.Heartbeat(seq=1)))
@@ -61,7 +61,7 @@ async def test_simultaneous_failures_are_committed_together(cluster: Cluster) ->
 async def test_shorter_period_applies_only_once_node_confirms(cluster: Cluster) -> None:
     """A node that still uses the longer period must not be marked down repeatedly."""
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     session = cluster.dispatcher.sessions["w1"]
     assert session.period == 5
     session.period = 60
@@ -80,7 +80,7 @@ async def test_stalled_leader_marks_no_node_suspect(
 ) -> None:
     """Heartbeats that arrived during the stall are still unread."""
     end, _ = cluster.dial("w1")
-    await hear(end, m.Assignments)
+    await receive(end, m.Assignments)
     heartbeats = cluster.dispatcher._heartbeats
     find, looks, looked = heartbeats.check_nodes, list[float](), asyncio.Event()
 

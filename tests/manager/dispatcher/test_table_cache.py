@@ -17,7 +17,7 @@ from swarmpy.state.table import Table
 from tests.plan.harness import PlanHarness, make_node, spec
 
 
-class Scene:
+class MeshScenario:
     """Two nodes in the routing mesh, with a published service running on one of them."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class Scene:
 
 def test_waits_for_ack_of_network_removal() -> None:
     """The node no longer gets the network's table, but its mesh routes to the task until it acks."""
-    scene = Scene()
+    scene = MeshScenario()
     scene.told_all()
     assert scene.ingress in scene.told.tables
     scene.remove()
@@ -76,7 +76,7 @@ def test_waits_for_ack_of_network_removal() -> None:
 
 
 def test_new_session_is_stale_until_first_ack() -> None:
-    scene = Scene()
+    scene = MeshScenario()
     scene.remove()
     assert scene.waits(), "it was told nothing"
     assert scene.tell(full=True)
@@ -87,7 +87,7 @@ def test_new_session_is_stale_until_first_ack() -> None:
 
 
 def test_update_of_other_network_does_not_replace_ack() -> None:
-    scene = Scene()
+    scene = MeshScenario()
     scene.told_all()
     scene.remove()
     assert scene.tell()
@@ -102,7 +102,7 @@ def test_update_of_other_network_does_not_replace_ack() -> None:
 
 def test_waits_for_node_while_update_is_built() -> None:
     """Between two steps of building an update, the node must still count as having the network."""
-    scene = Scene()
+    scene = MeshScenario()
     portions = scene.told.next_update(scene.tables, scene.other, 1, full=True)
     next(portions)
     scene.told.applied_version = scene.stage.state.version  # an earlier version, without this network
@@ -111,7 +111,7 @@ def test_waits_for_node_while_update_is_built() -> None:
 
 
 def test_does_not_wait_for_node_without_network() -> None:
-    scene = Scene()
+    scene = MeshScenario()
     mine = frozenset({"another"})
     scene.told_all()
     scene.remove()
@@ -123,7 +123,7 @@ def test_does_not_wait_for_node_without_network() -> None:
 
 def test_node_without_acks_delays_only_shared_networks() -> None:
     """A node whose kernel rejects an update must not delay every task stop in the cluster."""
-    scene = Scene()
+    scene = MeshScenario()
     assert scene.tell(full=True)
     scene.remove()
     theirs = frozenset({"another"})
@@ -136,7 +136,7 @@ def test_node_without_acks_delays_only_shared_networks() -> None:
 @pytest.mark.slow
 def test_unacked_updates_are_bounded() -> None:
     """An unbounded backlog would stall the leader when the node finally acks."""
-    scene = Scene()
+    scene = MeshScenario()
     scene.told_all()
     scene.remove()
     assert scene.tell()
@@ -160,7 +160,7 @@ def test_unacked_updates_are_bounded() -> None:
 NETWORKS = 8
 
 
-def crowded() -> tuple[PlanHarness, TableCache, NetworkSync]:
+def many_networks() -> tuple[PlanHarness, TableCache, NetworkSync]:
     """Build several networks with a service each, all on one synced node. A second node is in the first
     network.
     """
@@ -181,7 +181,7 @@ def crowded() -> tuple[PlanHarness, TableCache, NetworkSync]:
 
 def test_change_rebuilds_only_affected_tables() -> None:
     """With 1,000 networks, rebuilding all tables would block the leader for seconds on every change."""
-    stage, known, told = crowded()
+    stage, known, told = many_networks()
 
     def made() -> int:
         before = known.build_count
@@ -206,14 +206,14 @@ def test_table_build_visits_only_its_networks_services() -> None:
 
         __iter__ = items = values
 
-    stage, _, _ = crowded()
+    stage, _, _ = many_networks()
     state = replace(stage.state, services=Table(Counted(stage.state.services.rows)))
     for network in state.networks:
         assert tables.build_table(state, network) == tables.build_table(stage.state, network)
 
 
 def test_update_is_built_in_steps_while_state_changes() -> None:
-    stage, known, _ = crowded()
+    stage, known, _ = many_networks()
     told, version = NetworkSync(), stage.state.version
     portions = told.next_update(known, "node-w1", 1, full=True)
     next(portions)

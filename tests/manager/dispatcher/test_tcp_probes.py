@@ -11,13 +11,13 @@ from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.model.commands import ObserveHostAlive, Result
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.liveness import down_deadline
-from tests.manager.test_unresponsive_nodes import in_virtual_time, over
+from tests.manager.test_unresponsive_nodes import in_virtual_time, stop_jobs
 from tests.plan.harness import SECOND, START, PlanHarness, make_node
 
 ALIVE = "192.0.2.2"
 
 
-class Site:
+class ProbeTransport:
     """A transport on which one address answers after `delay` seconds."""
 
     def __init__(self, delay: float) -> None:
@@ -37,7 +37,7 @@ def test_dead_nodes_do_not_delay_probes_of_slow_nodes(dead: int, slow: int, dela
     silent = [make_node(f"n{n:05}", state=NodeState.DISCONNECTED) for n in range(dead + slow)]
     living = [replace(item, status=replace(item.status, address=ALIVE)) for item in silent[dead:]]
     state = PlanHarness(*silent[:dead], *living).state
-    context, answered = Site(delay), set()
+    context, answered = ProbeTransport(delay), set()
 
     async def work() -> None:
         clock = asyncio.get_running_loop().time
@@ -52,7 +52,7 @@ def test_dead_nodes_do_not_delay_probes_of_slow_nodes(dead: int, slow: int, dela
         )
         watching = asyncio.create_task(machines.run(lambda: 0.5))
         await asyncio.sleep((down_deadline(state, living[0]) - START) / SECOND)
-        await over([watching])
+        await stop_jobs([watching])
 
     in_virtual_time(work)
     assert answered == {item.id for item in living}

@@ -52,7 +52,7 @@ NOW = 1_700_000_000_000_000_000
 CLUSTER = Cluster(id="c" * 25, address_pools=("10.0.0.0/8",), subnet_size=24)
 
 
-def begin(about: Cluster = CLUSTER, *features: str, nodes: int = 1) -> ClusterState:
+def initial_state(about: Cluster = CLUSTER, *features: str, nodes: int = 1) -> ClusterState:
     """Build a cluster with an ingress network and nodes that have `features`."""
     machines = [
         Node(id=f"n{number}", description=NodeDescription(hostname=f"host{number}", features=features))
@@ -70,7 +70,7 @@ def create(state: ClusterState, name: str = "back", **parts: Any) -> ClusterStat
     return state.with_changes(changes, state.version + 1, NOW)
 
 
-def the(state: ClusterState, name: str = "back") -> Network:
+def get_network(state: ClusterState, name: str = "back") -> Network:
     found = state.network_named(name)
     assert found is not None
     return found
@@ -81,19 +81,19 @@ def ipam(*configs: dict[str, Any]) -> dict[str, Any]:
 
 
 def subnets(state: ClusterState, name: str = "back") -> list[str]:
-    return [subnet.subnet for subnet in the(state, name).subnets]
+    return [subnet.subnet for subnet in get_network(state, name).subnets]
 
 
 # ------------------------------------------------------------ subnets
 
 
 def test_subnets_are_allocated_in_order_and_released() -> None:
-    state = begin()
+    state = initial_state()
     assert subnets(state, "ingress") == ["10.0.0.0/24", pools.cluster_ula_subnet(CLUSTER.id)]
     for number in (1, 2, 3):
         state = create(state, f"n{number}")
         assert subnets(state, f"n{number}") == [f"10.0.{number}.0/24"]
-        assert the(state, f"n{number}").subnets[0].gateway == f"10.0.{number}.1"
+        assert get_network(state, f"n{number}").subnets[0].gateway == f"10.0.{number}.1"
     changes, _ = network.remove(NOW, state, RemoveNetwork(network="id-n2"))
     state = create(state.with_changes(changes, 9, NOW), "again")
     assert subnets(state, "again") == ["10.0.2.0/24"]
@@ -102,10 +102,10 @@ def test_subnets_are_allocated_in_order_and_released() -> None:
 def test_ingress_ula_subnet_derives_from_cluster_id() -> None:
     """RFC 4193: fd, the last 40 bits of a SHA-1, then the subnet ID. The expected value is precomputed."""
     assert pools.cluster_ula_subnet("c" * 25) == "fd5a:c796:888::/64"
-    state = begin()
-    assert the(state, "ingress").view.enable_ipv6
-    assert the(state, "ingress").subnets[1].gateway == "fd5a:c796:888::1"
-    changes, _ = network.remove(NOW, state, RemoveNetwork(network=the(state, "ingress").id))
+    state = initial_state()
+    assert get_network(state, "ingress").view.enable_ipv6
+    assert get_network(state, "ingress").subnets[1].gateway == "fd5a:c796:888::1"
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network=get_network(state, "ingress").id))
     bare = state.with_changes(changes, 2, NOW)
     assert subnets(create(bare, "mesh", Ingress=True, EnableIPv6=True), "mesh")[1] == "fd5a:c796:888::/64"
     assert [":" in subnet for subnet in subnets(create(bare, "mesh", Ingress=True), "mesh")] == [False]
@@ -120,28 +120,28 @@ def test_ingress_ula_subnet_derives_from_cluster_id() -> None:
 
 def test_ipv6_host_ip_requires_ipv6_ingress() -> None:
     asked = endpoint({"TargetPort": 80, "PublishedPort": 8080, "HostIP": "2001:db8::1"})
-    assert ports(serve(begin(), "web", **asked), "web") == [("tcp", 80, 8080)]
-    state = begin()
-    changes, _ = network.remove(NOW, state, RemoveNetwork(network=the(state, "ingress").id))
+    assert ports(create_service(initial_state(), "web", **asked), "web") == [("tcp", 80, 8080)]
+    state = initial_state()
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network=get_network(state, "ingress").id))
     old = create(state.with_changes(changes, 2, NOW), "ingress", Ingress=True)
     with pytest.raises(FailedPrecondition) as refused:
-        serve(old, "web", **asked)
+        create_service(old, "web", **asked)
     assert refused.value.message == (
         "host_ip 2001:db8::1: the ingress network has no IPv6; once no service uses it, recreate it with "
         "'swarmpy network create --ingress --ipv6', or publish with mode=host"
     )
     host = {"TargetPort": 80, "PublishedPort": 8080, "HostIP": "2001:db8::1", "PublishMode": "host"}
-    serve(old, "web", **endpoint(host))
+    create_service(old, "web", **endpoint(host))
 
 
 def test_allocation_skips_explicit_subnets() -> None:
-    state = create(begin(), "mine", **ipam({"Subnet": "10.0.1.128/25"}))
+    state = create(initial_state(), "mine", **ipam({"Subnet": "10.0.1.128/25"}))
     assert subnets(create(state)) == ["10.0.2.0/24"]
 
 
 def test_pools_are_used_in_order_until_exhausted() -> None:
     small = replace(CLUSTER, address_pools=("10.1.0.0/29", "10.2.0.0/28"), subnet_size=29)
-    state = begin(small)
+    state = initial_state(small)
     assert subnets(state, "ingress")[0] == "10.1.0.0/29"
     state = create(create(state, "a"), "b")
     assert subnets(state, "a") + subnets(state, "b") == ["10.2.0.0/29", "10.2.0.8/29"]
@@ -160,13 +160,13 @@ def test_pools_are_used_in_order_until_exhausted() -> None:
 
 
 def test_several_subnets_ranges_gateways_and_reserved_addresses() -> None:
-    state = create(begin(), EnableIPv6=True, **ipam(
+    state = create(initial_state(), EnableIPv6=True, **ipam(
         {"Subnet": "2001:db8::/64", "Gateway": "2001:db8::5"},
         {"Subnet": "10.8.0.0/24", "IPRange": "10.8.0.64/26", "Gateway": "10.8.0.254",
          "AuxiliaryAddresses": {"router": "10.8.0.70", "a": "10.8.0.65/24"}},
         {"Subnet": "10.9.0.0/24"},
     ))  # fmt: skip
-    four, other, ipv6 = the(state).subnets  # IPv4 first, regardless of the given order
+    four, other, ipv6 = get_network(state).subnets  # IPv4 first, regardless of the given order
     assert (four.subnet, four.gateway, four.ip_range) == ("10.8.0.0/24", "10.8.0.254", "10.8.0.64/26")
     assert four.reserved == ("10.8.0.65", "10.8.0.70")
     assert (other.subnet, other.gateway) == ("10.9.0.0/24", "10.9.0.1")
@@ -174,14 +174,14 @@ def test_several_subnets_ranges_gateways_and_reserved_addresses() -> None:
 
 
 def test_ipv6_network_is_dual_stack_with_ula_subnet() -> None:
-    state = create(create(begin(), "a", EnableIPv6=True), "b", EnableIPv6=True)
-    (four, ipv6), (_, other) = the(state, "a").subnets, the(state, "b").subnets
+    state = create(create(initial_state(), "a", EnableIPv6=True), "b", EnableIPv6=True)
+    (four, ipv6), (_, other) = get_network(state, "a").subnets, get_network(state, "b").subnets
     assert four.subnet == "10.0.1.0/24"
     assert addressing.parse(ipv6.subnet).is_private
     assert ipv6.subnet.startswith("fd")
     assert ipv6.subnet != other.subnet
     assert ipv6.gateway == pools.first_address(ipv6.subnet)
-    only = create(begin(), EnableIPv6=True, **ipam({"Subnet": "fd00:1::/64"}))
+    only = create(initial_state(), EnableIPv6=True, **ipam({"Subnet": "fd00:1::/64"}))
     assert subnets(only) == ["10.0.1.0/24", "fd00:1::/64"]
 
 
@@ -189,17 +189,17 @@ def test_ipv6_network_is_dual_stack_with_ula_subnet() -> None:
 
 
 def test_lowest_free_vxlan_id_is_allocated() -> None:
-    state = create(create(begin(), "a"), "b", Options={VNI_OPTION: "4098"})
-    assert [the(state, name).vni for name in ("ingress", "a", "b")] == [4096, 4097, 4098]
+    state = create(create(initial_state(), "a"), "b", Options={VNI_OPTION: "4098"})
+    assert [get_network(state, name).vni for name in ("ingress", "a", "b")] == [4096, 4097, 4098]
     state = create(state, "c")
-    assert the(state, "c").vni == 4099
+    assert get_network(state, "c").vni == 4099
     changes, _ = network.remove(NOW, state, RemoveNetwork(network="id-a"))
-    assert the(create(state.with_changes(changes, 9, NOW))).vni == 4097
+    assert get_network(create(state.with_changes(changes, 9, NOW))).vni == 4097
 
 
 def test_all_vxlan_ids_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "MAX_VNI", 4097)
-    state = create(begin(), "a")
+    state = create(initial_state(), "a")
     with pytest.raises(FailedPrecondition, match="all VXLAN IDs are in use"):
         create(state)
 
@@ -209,22 +209,22 @@ def test_unknown_option_causes_warning() -> None:
         id="x",
         spec=json.dumps({"Name": "x", "Options": {"odd": "1", MTU_OPTION: "9000"}}),
     )
-    changes, result = network.create(NOW, begin(), command)
+    changes, result = network.create(NOW, initial_state(), command)
     assert len(changes) == 1
     assert result.warnings == ("unknown overlay driver option odd is ignored",)
 
 
 def test_encryption_requires_ipsec_on_every_node() -> None:
-    able = begin(CLUSTER, "encryption", nodes=2)
-    assert the(create(able, Options={"encrypted": ""})).view.encrypted
-    assert not the(create(begin(), Options={"encrypted": "false"})).view.encrypted
+    able = initial_state(CLUSTER, "encryption", nodes=2)
+    assert get_network(create(able, Options={"encrypted": ""})).view.encrypted
+    assert not get_network(create(initial_state(), Options={"encrypted": "false"})).view.encrypted
     with pytest.raises(FailedPrecondition) as refused:
-        create(begin(nodes=2), Options={"encrypted": ""})
+        create(initial_state(nodes=2), Options={"encrypted": ""})
     assert "the kernel of host0, host1 has no IPsec" in refused.value.message
     with pytest.raises(
         FailedPrecondition, match="the kernel of host0, host1, host2 and 2 more nodes has no IPsec"
     ):
-        create(begin(nodes=5), Options={"encrypted": "true"})
+        create(initial_state(nodes=5), Options={"encrypted": "true"})
 
 
 def test_ingress_ip_range_must_be_near_subnet_start() -> None:
@@ -336,11 +336,11 @@ def test_ingress_ip_range_must_be_near_subnet_start() -> None:
 )  # fmt: skip
 def test_invalid_network_is_rejected(raw: dict[str, Any], kind: type[ClusterError], text: str) -> None:
     with pytest.raises(kind) as refused:
-        create(begin(), raw.get("Name", "back"), **raw)
+        create(initial_state(), raw.get("Name", "back"), **raw)
     assert text in refused.value.message
 
 
-def addressed(*addresses: tuple[str, str]) -> ClusterState:
+def with_node_addresses(*addresses: tuple[str, str]) -> ClusterState:
     """Build a cluster whose nodes have these (advertise, data path) addresses."""
     nodes = [
         Node(id=f"a{number}", description=NodeDescription(hostname=f"host{number}"),
@@ -358,7 +358,7 @@ def addressed(*addresses: tuple[str, str]) -> ClusterState:
      ("2001:db8::/64", "host2", "2001:db8::1"), ("192.0.2.0/25", "host0", "192.0.2.7")],
 )  # fmt: skip
 def test_subnet_containing_node_address_is_rejected(subnet: str, node: str, address: str) -> None:
-    state = addressed(("192.0.2.7", ""), ("192.168.0.1", "10.9.0.2"), ("2001:db8::1", ""))
+    state = with_node_addresses(("192.0.2.7", ""), ("192.168.0.1", "10.9.0.2"), ("2001:db8::1", ""))
     with pytest.raises(InvalidArgument) as refused:
         create(state, EnableIPv6=True, **ipam({"Subnet": subnet}))
     assert refused.value.message == (
@@ -369,7 +369,7 @@ def test_subnet_containing_node_address_is_rejected(subnet: str, node: str, addr
 
 
 def test_pool_allocation_skips_node_addresses() -> None:
-    state = addressed(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
+    state = with_node_addresses(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
     assert subnets(state, "ingress")[0] == "10.0.1.0/24"
     assert subnets(create(state)) == ["10.0.0.0/24"]
     state = create(create(state), "b")
@@ -386,7 +386,7 @@ def test_initial_ingress_avoids_first_node_address() -> None:
 
 
 def test_names_and_ids_are_unique() -> None:
-    state = create(begin())
+    state = create(initial_state())
     with pytest.raises(AlreadyExists, match="network with name BACK already exists"):
         create(state, "BACK")
     with pytest.raises(AlreadyExists):
@@ -398,9 +398,11 @@ def test_names_and_ids_are_unique() -> None:
 
 def test_removal_is_rejected_while_in_use() -> None:
     with pytest.raises(NotFound, match="network nope not found"):
-        network.remove(NOW, begin(), RemoveNetwork(network="nope"))
+        network.remove(NOW, initial_state(), RemoveNetwork(network="nope"))
     remove = RemoveNetwork(network="id-back")
-    cluster_state = serve(create(begin()), "web", TaskTemplate={"Networks": [{"Target": "back"}]})
+    cluster_state = create_service(
+        create(initial_state()), "web", TaskTemplate={"Networks": [{"Target": "back"}]}
+    )
     with pytest.raises(FailedPrecondition, match="network id-back is in use by service id-web"):
         network.remove(NOW, cluster_state, remove)
     changes, _ = service.remove(NOW, cluster_state, RemoveService(service="id-web"))
@@ -421,7 +423,7 @@ def test_in_use_error_names_the_user_and_a_remedy() -> None:
     lost = Node(id="n9", description=NodeDescription(hostname="w1"), status=NodeStatus(state=NodeState.DOWN))
     task = Task(id="t", service_id="gone", service_name="web", status=TaskStatus(state=TaskState.RUNNING),
                 node_id=lost.id, networks=(Attachment(network_id="id-back", addresses=("10.0.1.3/24",)),))  # fmt: skip
-    state = create(begin()).with_changes([Put(lost), Put(task)], 21, NOW)
+    state = create(initial_state()).with_changes([Put(lost), Put(task)], 21, NOW)
     with pytest.raises(
         FailedPrecondition, match=r"task t on node w1, which is down.*'swarmpy node rm --force w1' to release"
     ):
@@ -429,27 +431,27 @@ def test_in_use_error_names_the_user_and_a_remedy() -> None:
 
 
 def test_unused_ingress_can_be_removed_and_recreated() -> None:
-    state = begin()
-    key = the(state, "ingress").id
-    meshed = serve(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80}]})
+    state = initial_state()
+    key = get_network(state, "ingress").id
+    meshed = create_service(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80}]})
     with pytest.raises(
         FailedPrecondition, match=f"ingress network {key} cannot be removed because service id-web"
     ):
         network.remove(NOW, meshed, RemoveNetwork(network=key))
-    host = serve(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})
+    host = create_service(state, "web", EndpointSpec={"Ports": [{"TargetPort": 80, "PublishMode": "host"}]})
     changes, _ = network.remove(NOW, host, RemoveNetwork(network=key))
     without = host.with_changes(changes, 9, NOW)
     with pytest.raises(FailedPrecondition, match="no ingress network is present"):
-        serve(without, "b", EndpointSpec={"Ports": [{"TargetPort": 80}]})
+        create_service(without, "b", EndpointSpec={"Ports": [{"TargetPort": 80}]})
     again = create(without, "mesh", Ingress=True, **ipam({"Subnet": "10.77.0.0/16"}))
-    assert again.ingress_network() is the(again, "mesh")
-    serve(again, "b", EndpointSpec={"Ports": [{"TargetPort": 80}]})
+    assert again.ingress_network() is get_network(again, "mesh")
+    create_service(again, "b", EndpointSpec={"Ports": [{"TargetPort": 80}]})
 
 
 # ------------------------------------------------------------ attaching services
 
 
-def serve(state: ClusterState, name: str, **parts: Any) -> ClusterState:
+def create_service(state: ClusterState, name: str, **parts: Any) -> ClusterState:
     parts["TaskTemplate"] = {"ContainerSpec": {"Image": "x"}, **parts.get("TaskTemplate", {})}
     command = CreateService(id=f"id-{name}", spec=json.dumps({"Name": name, **parts}))
     return state.with_changes(service.create(NOW, state, command)[0], state.version + 1, NOW)
@@ -466,12 +468,12 @@ def update(state: ClusterState, name: str, **parts: Any) -> ClusterState:
 
 
 def test_targets_are_stored_as_ids_in_task_template() -> None:
-    state = create(create(begin(), "back"), "front")
+    state = create(create(initial_state(), "back"), "front")
     for sent in (
         {"TaskTemplate": {"Networks": [{"Target": "back", "Aliases": ["a"]}, {"Target": "id-f"}]}},
         {"Networks": [{"Target": "back", "Aliases": ["a"]}, {"Target": "id-front"}]},
     ):
-        stored = json.loads(serve(state, "web", **sent).services["id-web"].spec)
+        stored = json.loads(create_service(state, "web", **sent).services["id-web"].spec)
         assert "Networks" not in stored
         assert stored["TaskTemplate"]["Networks"] == [
             {"Target": "id-back", "Aliases": ["a"]},
@@ -493,9 +495,9 @@ def test_targets_are_stored_as_ids_in_task_template() -> None:
     ],
 )  # fmt: skip
 def test_invalid_targets_are_rejected(targets: list[str], kind: type[ClusterError], text: str) -> None:
-    state = create(create(begin(), "back"), "front")
+    state = create(create(initial_state(), "back"), "front")
     with pytest.raises(kind) as refused:
-        serve(state, "web", TaskTemplate={"Networks": [{"Target": target} for target in targets]})
+        create_service(state, "web", TaskTemplate={"Networks": [{"Target": target} for target in targets]})
     assert text in refused.value.message
 
 
@@ -513,9 +515,13 @@ def endpoint(*published_ports: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_dynamic_ports_start_at_30000_and_are_retained() -> None:
-    state = serve(begin(), "a", **endpoint({"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"}))
+    state = create_service(
+        initial_state(), "a", **endpoint({"TargetPort": 80}, {"TargetPort": 80, "Protocol": "udp"})
+    )
     assert ports(state, "a") == [("tcp", 80, 30000), ("udp", 80, 30000)]  # one port space per protocol
-    state = serve(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 30001}, {"TargetPort": 81}))
+    state = create_service(
+        state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 30001}, {"TargetPort": 81})
+    )
     assert ports(state, "b") == [("tcp", 80, 30001), ("tcp", 81, 30002)]
     first = state.services["id-a"].spec
     assert (
@@ -527,16 +533,16 @@ def test_dynamic_ports_start_at_30000_and_are_retained() -> None:
     state = update(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 31000}, {"TargetPort": 80}))
     assert ports(state, "a") == [("tcp", 80, 31000), ("tcp", 80, 30000)]
     changes, _ = service.remove(NOW, state, RemoveService(service="id-a"))
-    state = serve(state.with_changes(changes, 30, NOW), "c", **endpoint({"TargetPort": 1}))
+    state = create_service(state.with_changes(changes, 30, NOW), "c", **endpoint({"TargetPort": 1}))
     assert ports(state, "c") == [("tcp", 1, 30000)]
 
 
 def test_rollback_restores_ports_or_is_rejected() -> None:
-    state = serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
+    state = create_service(initial_state(), "a", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
     state = update(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
     back = update(state, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
     assert ports(back, "a") == [("tcp", 80, 8080)]
-    state = serve(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
+    state = create_service(state, "b", **endpoint({"TargetPort": 80, "PublishedPort": 8080}))
     with pytest.raises(InvalidArgument, match="port '8080' is already in use by service 'b'"):
         update(state, "a", rollback="previous", **endpoint({"TargetPort": 80, "PublishedPort": 9090}))
 
@@ -556,23 +562,23 @@ def test_rollback_restores_ports_or_is_rejected() -> None:
 )  # fmt: skip
 def test_ports_in_use(mine: dict[str, Any], theirs: dict[str, Any], text: str) -> None:
     port = {"TargetPort": 80, "PublishedPort": 8080}
-    state = serve(begin(), "web", **endpoint({**port, **mine}))
+    state = create_service(initial_state(), "web", **endpoint({**port, **mine}))
     if not text:
-        serve(state, "b", **endpoint({**port, **theirs}))
+        create_service(state, "b", **endpoint({**port, **theirs}))
         return
     with pytest.raises(InvalidArgument) as refused:
-        serve(state, "b", **endpoint({**port, **theirs}))
+        create_service(state, "b", **endpoint({**port, **theirs}))
     assert refused.value.message == text
-    state = serve(state, "b")
+    state = create_service(state, "b")
     with pytest.raises(InvalidArgument) as refused:
         update(state, "b", **endpoint({**port, **theirs}))
     assert refused.value.message == text
 
 
 def test_dynamic_host_ports_are_left_to_the_engine() -> None:
-    assert ports(serve(begin(), "a", **endpoint({"TargetPort": 80, "PublishMode": "host"})), "a") == [
-        ("tcp", 80, 0)
-    ]
+    assert ports(
+        create_service(initial_state(), "a", **endpoint({"TargetPort": 80, "PublishMode": "host"})), "a"
+    ) == [("tcp", 80, 0)]
 
 
 def with_managers(*addresses: str, data_path_port: int = 4789) -> ClusterState:
@@ -581,7 +587,7 @@ def with_managers(*addresses: str, data_path_port: int = 4789) -> ClusterState:
         Node(id=f"m{number}", spec='{"Role":"manager"}', manager_address=one, listen_port=2400)
         for number, one in enumerate(addresses)
     ]
-    return begin(about).with_changes([Put(node) for node in nodes], 2, NOW)
+    return initial_state(about).with_changes([Put(node) for node in nodes], 2, NOW)
 
 
 @pytest.mark.parametrize(
@@ -603,37 +609,41 @@ def test_reserved_port_cannot_be_published(protocol: str, number: int, user: str
         f"{user}; choose another port, or publish with mode=host"
     )
     with pytest.raises(InvalidArgument) as refused:
-        serve(state, "a", **endpoint(port))
+        create_service(state, "a", **endpoint(port))
     assert refused.value.message == text
-    served = serve(state, "a")
+    served = create_service(state, "a")
     with pytest.raises(InvalidArgument) as refused:
         update(served, "a", **endpoint(port))
     assert refused.value.message == text
     other = {"tcp": "udp", "udp": "tcp"}[protocol]
     for harmless in ({**port, "Protocol": other}, {**port, "PublishMode": "host"}):
-        assert ports(serve(state, "a", **endpoint(harmless)), "a") == [(harmless["Protocol"], 80, number)]
+        assert ports(create_service(state, "a", **endpoint(harmless)), "a") == [
+            (harmless["Protocol"], 80, number)
+        ]
 
 
 def test_worker_listen_port_is_not_reserved() -> None:
-    state = begin().with_changes([Put(Node(id="w", spec='{"Role":"worker"}', listen_port=2400))], 2, NOW)
-    assert ports(serve(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 2400})), "a") == [
+    state = initial_state().with_changes(
+        [Put(Node(id="w", spec='{"Role":"worker"}', listen_port=2400))], 2, NOW
+    )
+    assert ports(create_service(state, "a", **endpoint({"TargetPort": 80, "PublishedPort": 2400})), "a") == [
         ("tcp", 80, 2400)
     ]
 
 
 def test_dynamic_ports_skip_reserved_ports() -> None:
     state = with_managers("192.0.2.1:30000", data_path_port=30001)
-    state = serve(state, "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2},
+    state = create_service(state, "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2},
                                          {"TargetPort": 1, "Protocol": "udp"}, {"TargetPort": 2, "Protocol": "udp"}))  # fmt: skip
     assert ports(state, "a") == [("tcp", 1, 30001), ("tcp", 2, 30002), ("udp", 1, 30000), ("udp", 2, 30003)]
 
 
 def test_all_ports_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(published, "DYNAMIC_PORT_END", 30001)
-    state = serve(begin(), "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2}))
+    state = create_service(initial_state(), "a", **endpoint({"TargetPort": 1}, {"TargetPort": 2}))
     with pytest.raises(FailedPrecondition, match="all tcp ports from 30000 to 30001 are already published"):
-        serve(state, "b", **endpoint({"TargetPort": 1}))
-    serve(state, "b", **endpoint({"TargetPort": 1, "Protocol": "udp"}))
+        create_service(state, "b", **endpoint({"TargetPort": 1}))
+    create_service(state, "b", **endpoint({"TargetPort": 1, "Protocol": "udp"}))
 
 
 PORT = st.builds(
@@ -647,7 +657,7 @@ PORT = st.builds(
 
 @given(st.lists(st.lists(PORT, max_size=4), max_size=4))
 def test_services_never_share_an_ingress_port(asked: list[list[Port]]) -> None:
-    state = begin()
+    state = initial_state()
     for number, wanted in enumerate(asked):
         explicit = [
             (entry.protocol or "tcp", entry.published_port) for entry in wanted if entry.published_port
@@ -714,7 +724,7 @@ def test_invalid_pools_are_rejected(given_pools: tuple[str, ...], size: int, tex
 
 
 def test_new_pools_are_appended() -> None:
-    changes, _ = cluster.add_pools(NOW, begin(), AddPools(pools=("172.16.9.9/12", "192.168.0.0/16")))
+    changes, _ = cluster.add_pools(NOW, initial_state(), AddPools(pools=("172.16.9.9/12", "192.168.0.0/16")))
     (change,) = changes
     assert isinstance(change, Put)
     assert isinstance(change.item, Cluster)
@@ -725,4 +735,4 @@ def test_new_pools_are_appended() -> None:
         (("192.168.0.0/16", "192.168.1.0/24"), "overlaps"),
     ):
         with pytest.raises(InvalidArgument, match=text):
-            cluster.add_pools(NOW, begin(), AddPools(pools=given_pools))
+            cluster.add_pools(NOW, initial_state(), AddPools(pools=given_pools))

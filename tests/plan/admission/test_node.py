@@ -49,7 +49,7 @@ def cluster_state(*items: Node | Service | Task) -> ClusterState:
     )
 
 
-def do(before: ClusterState, command: c.AnyCommand, **member_ids: bool) -> ClusterState:
+def apply_command(before: ClusterState, command: c.AnyCommand, **member_ids: bool) -> ClusterState:
     changes, _ = admit(NOW, before, command, member_ids)
     return before.with_changes(changes, index=8)
 
@@ -83,10 +83,10 @@ def test_join_from_inside_a_network_subnet_is_rejected(address: str, data: str, 
         id="w9", role=Role.WORKER, address=address, certificate="PEM", hostname="nine", data_address=data
     )
     if not named:
-        assert "w9" in do(before, join).nodes
+        assert "w9" in apply_command(before, join).nodes
         return
     with pytest.raises(InvalidArgument) as refused:
-        do(before, join)
+        apply_command(before, join)
     held = data or address
     subnet = "fd12::/64" if ":" in held else "10.20.0.0/24"
     assert refused.value.message == (
@@ -101,15 +101,15 @@ def test_manager_join_is_rejected_if_its_port_is_published() -> None:
         id="m2", role=Role.MANAGER, address="10.0.0.2", certificate="PEM", hostname="two", listen_port=2400
     )
     with pytest.raises(FailedPrecondition) as refused:
-        do(cluster_state(published(2400)), join)
+        apply_command(cluster_state(published(2400)), join)
     assert refused.value.message == (
         "node two cannot be a manager: it listens on port 2400, which service 'web' (s) publishes on every "
         "node through the routing mesh; join with a different --listen-addr, or publish the service on "
         "another port"
     )
     for harmless in (published(2401), published(2400, mode="host")):
-        assert do(cluster_state(harmless), join).nodes["m2"].listen_port == 2400
-    as_worker = do(cluster_state(published(2400)), replace(join, role=Role.WORKER))
+        assert apply_command(cluster_state(harmless), join).nodes["m2"].listen_port == 2400
+    as_worker = apply_command(cluster_state(published(2400)), replace(join, role=Role.WORKER))
     assert as_worker.nodes["m2"].listen_port == 2400
 
 
@@ -117,14 +117,14 @@ def test_promotion_is_rejected_if_the_port_is_published() -> None:
     before = cluster_state(replace(worker("w1"), listen_port=2400), published(2400), manager("m1"))
     promote = c.UpdateNode(node="w1", version=7, spec='{"Role":"manager","Availability":"active"}')
     with pytest.raises(FailedPrecondition) as refused:
-        do(before, promote)
+        apply_command(before, promote)
     assert "rejoin the node with a different --listen-addr" in refused.value.message
     drain = replace(promote, spec='{"Role":"worker","Availability":"drain"}')
-    assert do(before, drain).nodes["w1"].view.availability == "drain"
+    assert apply_command(before, drain).nodes["w1"].view.availability == "drain"
     unknown = cluster_state(
         worker("w1"), published(2400), manager("m1")
     )  # joined with a version that does not report its listen port
-    assert do(unknown, promote).nodes["w1"].view.role == "manager"
+    assert apply_command(unknown, promote).nodes["w1"].view.role == "manager"
 
 
 def test_init_creates_cluster_and_first_manager() -> None:
@@ -132,11 +132,11 @@ def test_init_creates_cluster_and_first_manager() -> None:
         cluster=Cluster(id="c"), node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377",
         certificate="PEM", description=NodeDescription(hostname="one"), availability="drain",
     )  # fmt: skip
-    made = do(ClusterState(), command)
+    made = apply_command(ClusterState(), command)
     assert made.nodes["m1"].role is Role.MANAGER
     assert made.nodes["m1"].view.availability == "drain"
     with pytest.raises(FailedPrecondition):
-        do(made, command)
+        apply_command(made, command)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_init_creates_cluster_and_first_manager() -> None:
 )
 def test_invalid_cluster_spec_is_rejected(spec: str, sentence: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
-        do(cluster_state(), c.UpdateCluster(version=7, spec=spec))
+        apply_command(cluster_state(), c.UpdateCluster(version=7, spec=spec))
     assert sentence in refused.value.message
 
 
@@ -165,21 +165,23 @@ def test_updating_the_cluster_keeps_tokens_that_are_not_rotated() -> None:
     before = cluster_state().with_changes(
         [Put(Cluster(id="c", worker_token="w", manager_token="m"))], index=7
     )
-    after = do(before, c.UpdateCluster(version=7, spec="{}", new_worker_token="w2"))
+    after = apply_command(before, c.UpdateCluster(version=7, spec="{}", new_worker_token="w2"))
     assert after.cluster is not None
     assert (after.cluster.worker_token, after.cluster.manager_token) == ("w2", "m")
     with pytest.raises(OutOfSequence):
-        do(before, c.UpdateCluster(version=6, spec="{}"))
+        apply_command(before, c.UpdateCluster(version=6, spec="{}"))
     with pytest.raises(FailedPrecondition):
         cluster.require_cluster(ClusterState())
 
 
 def test_join() -> None:
-    after = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
+    after = apply_command(
+        cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM")
+    )
     assert after.nodes["w1"].status.state is NodeState.UNKNOWN
     assert after.nodes["w1"].view.role == "worker"
     with pytest.raises(InvalidArgument):
-        do(
+        apply_command(
             cluster_state(),
             c.JoinNode(id="w1", role=Role.WORKER, address="", certificate="", availability="often"),
         )
@@ -187,7 +189,9 @@ def test_join() -> None:
 
 def test_all_nodes_must_use_one_underlay_ip_version() -> None:
     def joins(before: ClusterState, key: str, address: str, **more: str) -> ClusterState:
-        return do(before, c.JoinNode(id=key, role=Role.WORKER, address=address, certificate="PEM", **more))
+        return apply_command(
+            before, c.JoinNode(id=key, role=Role.WORKER, address=address, certificate="PEM", **more)
+        )
 
     old = joins(ClusterState(cluster=cluster_state().cluster), "w1", "10.0.0.2")
     with pytest.raises(InvalidArgument) as refused:
@@ -220,7 +224,7 @@ def test_all_nodes_must_use_one_underlay_ip_version() -> None:
 )
 def test_invalid_command_is_rejected(command: c.AnyCommand, kind: type[ClusterError], sentence: str) -> None:
     with pytest.raises(kind) as refused:
-        do(cluster_state(manager("m1"), worker("w1")), command, m1=True)
+        apply_command(cluster_state(manager("m1"), worker("w1")), command, m1=True)
     assert sentence in refused.value.message
 
 
@@ -230,11 +234,11 @@ DEMOTED = '{"Role":"worker","Availability":"active"}'
 def test_demotion_that_would_lose_quorum_is_rejected() -> None:
     alone = cluster_state(manager("m1"))
     with pytest.raises(FailedPrecondition, match="last manager"):
-        do(alone, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
+        apply_command(alone, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
     three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
     with pytest.raises(FailedPrecondition, match="loss of quorum"):
-        do(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=False, m3=True)
-    after = do(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=True, m3=True)
+        apply_command(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=False, m3=True)
+    after = apply_command(three, c.UpdateNode(node="m3", version=7, spec=DEMOTED), m1=True, m2=True, m3=True)
     assert node.desired_role(after.nodes["m3"]) is Role.WORKER
     assert after.nodes["m3"].role is Role.MANAGER
 
@@ -242,22 +246,22 @@ def test_demotion_that_would_lose_quorum_is_rejected() -> None:
 def test_quorum_check_accounts_for_pending_demotion() -> None:
     four = cluster_state(manager("m1"), manager("m2"), manager("m3"), manager("m4"))
     member_ids = {"m1": True, "m2": True, "m3": True, "m4": False}
-    after = do(four, c.UpdateNode(node="m2", version=7, spec=DEMOTED), **member_ids)
+    after = apply_command(four, c.UpdateNode(node="m2", version=7, spec=DEMOTED), **member_ids)
     with pytest.raises(FailedPrecondition, match="1 of 2 remaining managers"):
-        do(after, c.UpdateNode(node="m3", version=7, spec=DEMOTED), **member_ids)
+        apply_command(after, c.UpdateNode(node="m3", version=7, spec=DEMOTED), **member_ids)
 
 
 def test_non_voting_manager_can_be_demoted() -> None:
     """After --force-new-cluster there is one voter, but the other managers are still recorded as members."""
     three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
-    after = do(three, c.UpdateNode(node="m2", version=7, spec=DEMOTED), m1=True)
+    after = apply_command(three, c.UpdateNode(node="m2", version=7, spec=DEMOTED), m1=True)
     assert node.desired_role(after.nodes["m2"]) is Role.WORKER
     with pytest.raises(FailedPrecondition, match="loss of quorum"):
-        do(three, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
+        apply_command(three, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
 
 
 def test_a_removed_node_is_revoked() -> None:
-    after = do(cluster_state(manager("m1"), worker("w1", NodeState.DOWN)), c.RemoveNode(node="w1"))
+    after = apply_command(cluster_state(manager("m1"), worker("w1", NodeState.DOWN)), c.RemoveNode(node="w1"))
     assert after.nodes.get("w1") is None
     assert after.cluster is not None
     assert [entry.node_id for entry in after.cluster.revoked] == ["w1"]
@@ -268,8 +272,8 @@ def test_revocation_outlasts_the_longest_certificate() -> None:
     before = cluster_state(manager("m1"), worker("w1", NodeState.DOWN))
     assert before.cluster is not None
     spec = '{"CAConfig": {"NodeCertExpiry": 3600000000000}}'
-    shorter = do(before, c.UpdateCluster(version=before.cluster.version, spec=spec))
-    after = do(shorter, c.RemoveNode(node="w1"))
+    shorter = apply_command(before, c.UpdateCluster(version=before.cluster.version, spec=spec))
+    after = apply_command(shorter, c.RemoveNode(node="w1"))
     assert after.cluster is not None
     assert after.cluster.revoked[0].until > NOW + 90 * 24 * 3600 * 10**9
 
@@ -302,9 +306,9 @@ def test_role_version_is_the_time_of_the_request() -> None:
 
 def test_down_node_stays_down_until_ready() -> None:
     down = cluster_state(worker("w1", NodeState.DOWN))
-    same = do(down, c.ObserveNode(node="w1", state=NodeState.DISCONNECTED))
+    same = apply_command(down, c.ObserveNode(node="w1", state=NodeState.DISCONNECTED))
     assert same.nodes["w1"].status.state is NodeState.DOWN
-    back = do(down, c.ObserveNode(node="w1", state=NodeState.READY, address="10.0.0.9"))
+    back = apply_command(down, c.ObserveNode(node="w1", state=NodeState.READY, address="10.0.0.9"))
     status = back.nodes["w1"].status
     assert (status.state, status.since, status.address) == (NodeState.READY, NOW, "10.0.0.9")
 
@@ -312,10 +316,14 @@ def test_down_node_stays_down_until_ready() -> None:
 def test_address_change_to_other_ip_version_is_ignored() -> None:
     """Every node uses that address, so accepting it would break overlay networks cluster-wide."""
     join = c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM")
-    before = do(cluster_state(manager("m1")), join)
+    before = apply_command(cluster_state(manager("m1")), join)
 
     def seen(at: str) -> tuple[NodeState, str]:
-        status = do(before, c.ObserveNode(node="w1", state=NodeState.READY, address=at)).nodes["w1"].status
+        status = (
+            apply_command(before, c.ObserveNode(node="w1", state=NodeState.READY, address=at))
+            .nodes["w1"]
+            .status
+        )
         return status.state, status.address
 
     assert seen("10.0.0.9") == (NodeState.READY, "10.0.0.9")
@@ -323,20 +331,24 @@ def test_address_change_to_other_ip_version_is_ignored() -> None:
 
 
 def test_single_node_may_change_ip_version() -> None:
-    before = do(cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM"))
-    after = do(before, c.ObserveNode(node="w1", state=NodeState.READY, address="2001:db8::9"))
+    before = apply_command(
+        cluster_state(), c.JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate="PEM")
+    )
+    after = apply_command(before, c.ObserveNode(node="w1", state=NodeState.READY, address="2001:db8::9"))
     assert after.nodes["w1"].vtep == "2001:db8::9"
 
 
 def test_set_role_renew_certificate_and_leave() -> None:
     before = cluster_state(manager("m1"), worker("w1"))
-    after = do(before, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))
+    after = apply_command(before, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))
     assert after.nodes["w1"].manager_address == "w1:2377"
     assert (
         node.set_role(NOW, after, c.SetRole(node="w1", role=Role.MANAGER, manager_address="w1:2377"))[0] == []
     )
-    assert do(before, c.RenewCertificate(node="w1", certificate="P2")).nodes["w1"].certificate == "P2"
-    assert do(before, c.LeaveCluster(node="w1")).nodes["w1"].status.state is NodeState.DOWN
+    assert (
+        apply_command(before, c.RenewCertificate(node="w1", certificate="P2")).nodes["w1"].certificate == "P2"
+    )
+    assert apply_command(before, c.LeaveCluster(node="w1")).nodes["w1"].status.state is NodeState.DOWN
 
 
 def report(before: ClusterState, state: TaskState, by: str = "w1") -> TaskState:
@@ -364,5 +376,5 @@ def test_invalid_container_id_is_dropped() -> None:
     before = cluster_state(worker("w1"), starting)
     for said, taken in (("github.com", ""), ("ab" * 32 + "\n", ""), ("ab" * 32, "ab" * 32)):
         status = TaskStatus(state=TaskState.RUNNING, container_id=said)
-        after = do(before, c.ReportTasks(node="w1", statuses=(("t", status),)))
+        after = apply_command(before, c.ReportTasks(node="w1", statuses=(("t", status),)))
         assert after.tasks["t"].status == replace(status, container_id=taken)

@@ -16,7 +16,7 @@ def check(container: dict[str, Any], **template: Any) -> None:
     validate.check(service_view(compact_json({"Name": "web", "TaskTemplate": task})))
 
 
-REFUSED: list[tuple[dict[str, Any], str]] = [
+REJECTED: list[tuple[dict[str, Any], str]] = [
     ({"StopSignal": "SIGFOO"}, "invalid stop signal 'SIGFOO': must be a signal name, such as SIGTERM, or a number"),
     ({"StopSignal": "0"}, "invalid stop signal '0'"),
     ({"StopSignal": "65"}, "invalid stop signal '65'"),
@@ -74,7 +74,7 @@ REFUSED: list[tuple[dict[str, Any], str]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("container", "text"), REFUSED)
+@pytest.mark.parametrize(("container", "text"), REJECTED)
 def test_unrunnable_spec_is_rejected(container: dict[str, Any], text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         check(container)

@@ -61,7 +61,7 @@ def update(state: ClusterState, raw: object, **parts: Any) -> ClusterState:
     return state.with_changes(changes, state.version + 5, NOW)
 
 
-def the(state: ClusterState) -> Service:
+def stored_service(state: ClusterState) -> Service:
     return state.services[KEY]
 
 
@@ -88,7 +88,7 @@ def test_ineffective_placement_causes_warnings() -> None:
 
 
 def test_stored_form() -> None:
-    raw = json.loads(the(create(ClusterState(), spec(Labels=None, Extra=[1, {"a": None}]))).spec)
+    raw = json.loads(stored_service(create(ClusterState(), spec(Labels=None, Extra=[1, {"a": None}]))).spec)
     assert raw == {
         "Name": "web",
         "Labels": {},
@@ -104,25 +104,25 @@ def test_stored_form() -> None:
 
 
 def test_normalisation_is_idempotent() -> None:
-    once = the(create(ClusterState(), spec(Mode={"Global": {}}))).spec
-    assert the(create(ClusterState(), json.loads(once))).spec == once
+    once = stored_service(create(ClusterState(), spec(Mode={"Global": {}}))).spec
+    assert stored_service(create(ClusterState(), json.loads(once))).spec == once
 
 
 def test_scaling_and_labels_keep_spec_version() -> None:
     state = create(ClusterState(), spec())
-    first = the(state).spec_version
+    first = stored_service(state).spec_version
     for parts in (
         {"Mode": {"Replicated": {"Replicas": 9}}},
         {"Labels": {"a": "b"}},
         {"UpdateConfig": {"Parallelism": 2}},
     ):
         state = update(state, spec(**parts))
-        assert the(state).spec_version == first
+        assert stored_service(state).spec_version == first
     state = update(state, container(Env=["A=b"]))
-    second = the(state).spec_version
+    second = stored_service(state).spec_version
     assert second > first
     state = update(state, {**container(Env=["A=b"]), "EndpointSpec": {"Ports": [port(PublishedPort=8080)]}})
-    assert the(state).spec_version > second
+    assert stored_service(state).spec_version > second
 
 
 def test_port_extensions_survive_scaling_by_docker_clients() -> None:
@@ -131,10 +131,12 @@ def test_port_extensions_survive_scaling_by_docker_clients() -> None:
     state = create(ClusterState(), spec(EndpointSpec={"Ports": [known, port(PublishedPort=80)]}))
     sent = [port(PublishedPort=5432), port(PublishedPort=80)]
     scaled = update(state, spec(EndpointSpec={"Ports": sent}, Mode={"Replicated": {"Replicas": 5}}))
-    assert [item.host_ip for item in the(scaled).view.ports] == ["10.1.0.5", ""]
-    assert the(scaled).spec_version == the(state).spec_version
+    assert [item.host_ip for item in stored_service(scaled).view.ports] == ["10.1.0.5", ""]
+    assert stored_service(scaled).spec_version == stored_service(state).spec_version
     sent[0] |= {"HostIP": "", "Source": ""}
-    assert [item.host_ip for item in the(update(state, spec(EndpointSpec={"Ports": sent}))).view.ports] == [
+    assert [
+        item.host_ip for item in stored_service(update(state, spec(EndpointSpec={"Ports": sent}))).view.ports
+    ] == [
         "",
         "",
     ]
@@ -142,13 +144,13 @@ def test_port_extensions_survive_scaling_by_docker_clients() -> None:
 
 def test_two_updates_in_one_batch_have_different_versions() -> None:
     state = create(ClusterState(), spec())
-    versions = {the(state).spec_version}
+    versions = {stored_service(state).spec_version}
     for value in "abc":
         command = UpdateService(
-            service=KEY, version=the(state).version, spec=json.dumps(container(User=value))
+            service=KEY, version=stored_service(state).version, spec=json.dumps(container(User=value))
         )
         state = state.with_changes(service.update(NOW, state, command)[0])  # a draft keeps its version
-        versions.add(the(state).spec_version)
+        versions.add(stored_service(state).spec_version)
     assert len(versions) == 4
 
 
@@ -157,32 +159,32 @@ def test_manual_rollback_swaps_and_swaps_back() -> None:
     new = update(old, container(User="x"), auth="two")
     back = update(new, container(User="x"), rollback="previous")
     for field in ("spec", "spec_version", "auth"):
-        assert getattr(the(back), field) == getattr(the(old), field)
-        assert getattr(the(back), f"previous_{field}") == getattr(the(new), field)
-    assert the(back).update is not None
-    assert the(back).update.state == "rollback_started"  # type: ignore[union-attr]
+        assert getattr(stored_service(back), field) == getattr(stored_service(old), field)
+        assert getattr(stored_service(back), f"previous_{field}") == getattr(stored_service(new), field)
+    assert stored_service(back).update is not None
+    assert stored_service(back).update.state == "rollback_started"  # type: ignore[union-attr]
     again = update(back, spec(), rollback="previous")
-    assert the(again).spec == the(new).spec
+    assert stored_service(again).spec == stored_service(new).spec
 
 
 def test_scaling_during_update_keeps_rollback_target() -> None:
     old = create(ClusterState(), spec(), auth="one")
     new = update(old, container(User="x"))
     status = UpdateStatus(state="updating", started_at=NOW)
-    under_way = new.with_changes([Put(replace(the(new), update=status))], new.version + 1, NOW)
+    under_way = new.with_changes([Put(replace(stored_service(new), update=status))], new.version + 1, NOW)
     scaled = update(under_way, {**container(User="x"), "Mode": {"Replicated": {"Replicas": 5}}})
-    assert (the(scaled).previous_spec, the(scaled).previous_spec_version) == (
-        the(old).spec,
-        the(old).spec_version,
+    assert (stored_service(scaled).previous_spec, stored_service(scaled).previous_spec_version) == (
+        stored_service(old).spec,
+        stored_service(old).spec_version,
     )
     done = update(new, {**container(User="x"), "Mode": {"Replicated": {"Replicas": 5}}})
-    assert the(done).previous_spec == the(new).spec
+    assert stored_service(done).previous_spec == stored_service(new).spec
 
 
 def test_auth_is_kept_unless_given() -> None:
     state = update(create(ClusterState(), spec(), auth="one"), spec(), auth="two")
-    assert the(update(state, spec())).auth == "two"
-    assert the(update(state, spec(), auth_from="previous-spec")).auth == "one"
+    assert stored_service(update(state, spec())).auth == "two"
+    assert stored_service(update(state, spec(), auth_from="previous-spec")).auth == "one"
     with pytest.raises(FailedPrecondition, match="does not have a previous spec"):
         update(create(ClusterState(), spec()), spec(), auth_from="previous-spec")
 
@@ -194,7 +196,7 @@ def test_conflicts_with_cluster_state_are_rejected() -> None:
     ):
         create(state, spec(Name="WEB"), key="t" * 25)
     with pytest.raises(OutOfSequence, match="update out of sequence"):
-        update(state, spec(), version=the(state).version - 1)
+        update(state, spec(), version=stored_service(state).version - 1)
     with pytest.raises(Unimplemented, match="renaming services is not supported"):
         update(state, spec(Name="other"))
     with pytest.raises(Unimplemented, match="service mode change is not allowed"):
@@ -440,7 +442,7 @@ def test_invalid_spec_is_rejected(raw: object, kind: type[ClusterError], text: s
     ],
 )
 def test_valid_spec_is_admitted(raw: object) -> None:
-    assert the(create(ClusterState(), raw)).created_at == NOW
+    assert stored_service(create(ClusterState(), raw)).created_at == NOW
 
 
 def test_host_ports_may_repeat_across_services() -> None:
@@ -469,7 +471,7 @@ def test_port_protocol_and_mode_are_lowercased() -> None:
     """Docker accepts any case, and some client libraries send upper case."""
     ports = [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "TCP", "PublishMode": "Host"}]
     state = create(ClusterState(), spec(EndpointSpec={"Ports": ports}))
-    kept = json.loads(the(state).spec)["EndpointSpec"]["Ports"]
+    kept = json.loads(stored_service(state).spec)["EndpointSpec"]["Ports"]
     assert kept == [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "tcp", "PublishMode": "host"}]
     ports[0]["Protocol"] = "Udp"
-    assert the(update(state, spec(EndpointSpec={"Ports": ports}))).ports[0].protocol == "udp"
+    assert stored_service(update(state, spec(EndpointSpec={"Ports": ports}))).ports[0].protocol == "udp"

@@ -38,7 +38,7 @@ BACK = replace(
 RESOLVER = Resolver({"front": FRONT, "back": BACK}, {"t2": ("9.9.9.9",)})
 
 
-def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "front") -> DnsAnswer:
+def resolve(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "front") -> DnsAnswer:
     return RESOLVER.answer(DnsQuery(network, client, name, kind))
 
 
@@ -58,7 +58,7 @@ def ask(name: str, kind: str = "A", client: str = "10.0.1.4", network: str = "fr
     ],
 )
 def test_names(name: str, addresses: tuple[str, ...]) -> None:
-    assert ask(name) == DnsAnswer(addresses=addresses, ttl=TTL)
+    assert resolve(name) == DnsAnswer(addresses=addresses, ttl=TTL)
 
 
 def test_service_resolves_for_each_ip_version():
@@ -77,17 +77,17 @@ def test_service_resolves_for_each_ip_version():
 
 
 def test_missing_record_type_is_empty_and_unknown_name_is_forwarded():
-    assert ask("web", "AAAA") == DnsAnswer(ttl=TTL)
-    assert ask("tasks.web", "AAAA").addresses == ("fd00::1", "fd00::2")
-    assert ask("web", "TXT") == DnsAnswer(ttl=TTL)
-    assert ask("nope") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
-    assert ask("only") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
+    assert resolve("web", "AAAA") == DnsAnswer(ttl=TTL)
+    assert resolve("tasks.web", "AAAA").addresses == ("fd00::1", "fd00::2")
+    assert resolve("web", "TXT") == DnsAnswer(ttl=TTL)
+    assert resolve("nope") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
+    assert resolve("only") == DnsAnswer(forward=True, upstream=("9.9.9.9",))
 
 
 def test_client_resolves_only_its_networks():
-    assert ask("only", client="10.0.1.3") == DnsAnswer(ttl=TTL)
-    assert ask("web.back", client="10.0.1.3").addresses == ("10.0.2.2",)
-    assert ask("web.back", client="10.0.1.4").forward
+    assert resolve("only", client="10.0.1.3") == DnsAnswer(ttl=TTL)
+    assert resolve("web.back", client="10.0.1.3").addresses == ("10.0.2.2",)
+    assert resolve("web.back", client="10.0.1.4").forward
 
 
 def test_container_does_not_shadow_service_on_other_network() -> None:
@@ -114,8 +114,8 @@ def test_container_does_not_shadow_service_on_other_network() -> None:
 
 
 def test_internal_network_does_not_forward():
-    assert ask("nope", client="10.0.2.99", network="back") == DnsAnswer(refused=True)
-    assert ask("web", network="gone").refused
+    assert resolve("nope", client="10.0.2.99", network="back") == DnsAnswer(refused=True)
+    assert resolve("web", network="gone").refused
 
 
 @pytest.mark.parametrize("client", ["10.0.1.4", "10.0.2.3"], ids=["open", "internal"])
@@ -172,9 +172,9 @@ def test_slot_name_resolves_to_serving_task():
 
 
 def test_reverse():
-    assert ask("3.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.1.t1.Front", ttl=TTL)
-    assert ask("2.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.Front", ttl=TTL)
-    assert ask("8.8.8.8.in-addr.arpa", "PTR").forward
-    assert ask("x.8.8.8.in-addr.arpa", "PTR").forward
+    assert resolve("3.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.1.t1.Front", ttl=TTL)
+    assert resolve("2.1.0.10.in-addr.arpa", "PTR") == DnsAnswer(name="web.Front", ttl=TTL)
+    assert resolve("8.8.8.8.in-addr.arpa", "PTR").forward
+    assert resolve("x.8.8.8.in-addr.arpa", "PTR").forward
     digits = ".".join("2" + "0" * 27 + "00df")
-    assert ask(f"{digits}.ip6.arpa", "PTR") == DnsAnswer(name="web.2.t2.Front", ttl=TTL)
+    assert resolve(f"{digits}.ip6.arpa", "PTR") == DnsAnswer(name="web.2.t2.Front", ttl=TTL)

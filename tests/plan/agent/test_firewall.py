@@ -19,13 +19,13 @@ LOCAL, PEER, THIRD = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 KEYS = tuple(NetworkKey(number, f"{number:02x}" * 32) for number in (1, 2, 3))
 
 
-def on(*peers: str, **rest) -> NetworkTable:
+def plain_table(*peers: str, **rest) -> NetworkTable:
     ends = (endpoint(2), endpoint(3, OTHER)) if PEER in peers else (endpoint(2),)
     return table(*ends, peers=tuple(sorted({LOCAL, *peers})), **rest)
 
 
-def sealed(*peers: str, keys: tuple[NetworkKey, ...] = KEYS, sending: int = 2) -> NetworkTable:
-    return on(*peers, id="n2", encrypted=True, keys=keys, sending=sending if keys else 0)
+def encrypted_table(*peers: str, keys: tuple[NetworkKey, ...] = KEYS, sending: int = 2) -> NetworkTable:
+    return plain_table(*peers, id="n2", encrypted=True, keys=keys, sending=sending if keys else 0)
 
 
 def change(kernel: Kernel, *tables: NetworkTable) -> list[p.Action]:
@@ -34,14 +34,14 @@ def change(kernel: Kernel, *tables: NetworkTable) -> list[p.Action]:
 
 
 def test_firewall_allows_only_network_peers() -> None:
-    kernel = Kernel(on(PEER), on(THIRD, id="n3"))
+    kernel = Kernel(plain_table(PEER), plain_table(THIRD, id="n3"))
     kernel.run()
     assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 0, (PEER, THIRD))
     assert kernel.state.security.ipsec is None
 
 
 def test_encrypted_network_uses_separate_port() -> None:
-    kernel = Kernel(on(PEER), sealed(PEER, THIRD))
+    kernel = Kernel(plain_table(PEER), encrypted_table(PEER, THIRD))
     kernel.run()
     assert kernel.state.security.firewall == FirewallTable(LOCAL, 4789, 4790, (PEER, THIRD))
     assert kernel.state.links["n1"].link.port == 4789
@@ -52,28 +52,28 @@ def test_encrypted_network_uses_separate_port() -> None:
 
 def test_plain_port_is_protected_with_only_encrypted_networks() -> None:
     """Otherwise local processes could use that port to send as this node to peers with plain networks."""
-    kernel = Kernel(with_(sealed(PEER), port=5000))
+    kernel = Kernel(with_(encrypted_table(PEER), port=5000))
     kernel.run()
     assert (kernel.state.security.firewall.port, kernel.state.security.firewall.sealed) == (5000, 5001)
 
 
 def test_firewall_and_ipsec_precede_traffic() -> None:
-    kinds = [type(action).__name__ for action in Kernel(sealed(PEER)).run()]
+    kinds = [type(action).__name__ for action in Kernel(encrypted_table(PEER)).run()]
     assert kinds[:2] == ["SetFirewall", "SetIpsec"]
     assert kinds.index("EnsureLink") < kinds.index("UpdateForwarding")
 
 
 def test_peers_are_allowed_first_and_blocked_last() -> None:
-    kernel = Kernel(on(PEER))
+    kernel = Kernel(plain_table(PEER))
     kernel.run()
-    done = change(kernel, on(THIRD))
+    done = change(kernel, plain_table(THIRD))
     assert done[0] == firewall.SetFirewall(FirewallTable(LOCAL, 4789, 0, (PEER, THIRD)))
     assert done[-1] == firewall.SetFirewall(FirewallTable(LOCAL, 4789, 0, (THIRD,)))
     assert any(isinstance(action, p.UpdateForwarding) and action.remove for action in done[1:-1])
 
 
 def test_last_network_removes_firewall() -> None:
-    kernel = Kernel(sealed(PEER))
+    kernel = Kernel(encrypted_table(PEER))
     kernel.run()
     assert [type(action).__name__ for action in change(kernel)] == [
         "RemoveLink",
@@ -85,9 +85,9 @@ def test_last_network_removes_firewall() -> None:
 
 
 def test_last_encrypted_network_removes_ipsec() -> None:
-    kernel = Kernel(sealed(PEER), on(PEER))
+    kernel = Kernel(encrypted_table(PEER), plain_table(PEER))
     kernel.run()
-    change(kernel, on(PEER))
+    change(kernel, plain_table(PEER))
     assert kernel.state.security == firewall.SecurityState(FirewallTable(LOCAL, 4789, 0, (PEER,)))
 
 
@@ -101,11 +101,12 @@ def test_leftovers_are_removed_once_tables_are_complete() -> None:
 
 
 def test_key_rotation_changes_only_ipsec() -> None:
-    kernel = Kernel(sealed(PEER), on(PEER))
+    kernel = Kernel(encrypted_table(PEER), plain_table(PEER))
     kernel.run()
     turned = (*KEYS[1:], NetworkKey(4, "04" * 32))
     assert [
-        type(item).__name__ for item in change(kernel, sealed(PEER, keys=turned, sending=3), on(PEER))
+        type(item).__name__
+        for item in change(kernel, encrypted_table(PEER, keys=turned, sending=3), plain_table(PEER))
     ] == ["SetIpsec"]
     assert kernel.state.security.ipsec.sending == 3
 
@@ -114,13 +115,13 @@ def test_ipsec_is_required_even_without_keys() -> None:
     """After a restart without a manager, traffic with no key in the kernel is dropped, never sent in the
     clear.
     """
-    kernel = Kernel(sealed(PEER, keys=()))
+    kernel = Kernel(encrypted_table(PEER, keys=()))
     kernel.run()
     assert kernel.state.security.ipsec == IpsecTable(LOCAL, 4790, (PEER,))
 
 
 def test_actions_blocked_by_failures() -> None:
-    tables = {"n1": on(PEER), "n2": sealed(PEER)}
+    tables = {"n1": plain_table(PEER), "n2": encrypted_table(PEER)}
     plain, crypt = (p.EnsureLink(local_tables.desired_link(item, ME, LOCAL)) for item in tables.values())
     station = next(iter(local_tables.neighbours(tables["n1"], ME)))
     for failed, action, waits in (
@@ -134,7 +135,7 @@ def test_actions_blocked_by_failures() -> None:
 
 
 def test_keys_are_not_printed() -> None:
-    kernel = Kernel(sealed(PEER))
+    kernel = Kernel(encrypted_table(PEER))
     done = kernel.run()
     assert "\\x02" not in repr(done)
     assert repr(IpsecKey(7, b"word")) == "IpsecKey(number=7)"
@@ -143,7 +144,7 @@ def test_keys_are_not_printed() -> None:
 states = st.lists(
     st.builds(
         lambda name, others, encrypted: with_(
-            sealed(*others) if encrypted else on(*others), id=f"{name}{'e' if encrypted else ''}"
+            encrypted_table(*others) if encrypted else plain_table(*others), id=f"{name}{'e' if encrypted else ''}"
         ),
         st.sampled_from(["a", "b"]), st.sets(st.sampled_from([PEER, THIRD, "2001:db8::1"])), st.booleans(),
     ),

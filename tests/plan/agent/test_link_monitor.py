@@ -33,24 +33,24 @@ def links(*plugged: str, network: str = "blue", whole: bool = True) -> dict[str,
     return {network: ObservedLink(network, link if whole else None, plugs=plugs)}
 
 
-def tethers(*plugged: str, task: LocalTask | None = None, at: float = 0.0, **more: object) -> p.LinkState:
+def link_state(*plugged: str, task: LocalTask | None = None, at: float = 0.0, **more: object) -> p.LinkState:
     known = {"t": task or local()}
     made = p.LinkState(known, {"t": ("e1",)}, at, links(*plugged), at)
     return replace(made, **more)  # type: ignore[arg-type]  # by name
 
 
 def test_container_with_link_is_not_flagged() -> None:
-    assert p.check_links(0.0, tethers("e1", "other")) == p.LinkCheck({}, {})
+    assert p.check_links(0.0, link_state("e1", "other")) == p.LinkCheck({}, {})
 
 
 def test_link_is_lost_only_after_recheck() -> None:
-    first = p.check_links(5.0, tethers(at=4.9))
+    first = p.check_links(5.0, link_state(at=4.9))
     assert (dict(first.missing_since), first.lost) == ({("t", "blue", ("e1",)): 5.0}, {})
-    soon = p.check_links(5.1, tethers(at=5.1, missing_since=first.missing_since))
+    soon = p.check_links(5.1, link_state(at=5.1, missing_since=first.missing_since))
     assert (soon.missing_since, soon.lost) == (first.missing_since, {}), (
         "one look may have begun before the link came"
     )
-    later = tethers(at=6.5, missing_since=first.missing_since)
+    later = link_state(at=6.5, missing_since=first.missing_since)
     assert p.check_links(6.5, later).lost == {"t": ("blue",)}
     assert p.check_links(6.5, replace(later, containers_polled_at=5.5)).lost == {}, (
         "the Engine was not asked again"
@@ -60,12 +60,12 @@ def test_link_is_lost_only_after_recheck() -> None:
 
 def test_reappearing_link_clears_missing_state() -> None:
     missed = {("t", "blue", ("e1",)): 0.0}
-    assert p.check_links(9.0, tethers("e1", at=9.0, missing_since=missed)) == p.LinkCheck({}, {})
+    assert p.check_links(9.0, link_state("e1", at=9.0, missing_since=missed)) == p.LinkCheck({}, {})
 
 
 def test_restarted_container_is_checked_afresh() -> None:
     missed = {("t", "blue", ("e0",)): 0.0}
-    assert p.check_links(9.0, tethers(at=9.0, missing_since=missed)).lost == {}
+    assert p.check_links(9.0, link_state(at=9.0, missing_since=missed)).lost == {}
 
 
 @pytest.mark.parametrize(
@@ -82,18 +82,18 @@ def test_restarted_container_is_checked_afresh() -> None:
     ],
 )
 def test_stopping_or_unattached_container_is_skipped(task: LocalTask) -> None:
-    assert p.check_links(0.0, tethers(task=task)).missing_since == {}
+    assert p.check_links(0.0, link_state(task=task)).missing_since == {}
 
 
 def test_damaged_or_missing_network_is_skipped() -> None:
-    assert p.check_links(0.0, tethers(links=links(whole=False))).missing_since == {}
-    assert p.check_links(0.0, tethers(links={})).missing_since == {}
+    assert p.check_links(0.0, link_state(links=links(whole=False))).missing_since == {}
+    assert p.check_links(0.0, link_state(links={})).missing_since == {}
 
 
 def test_networks_are_checked_independently() -> None:
     two = local(networks=NETS)
     seen = {**links("e1"), **links(network="red")}
-    state = tethers(task=two, containers={"t": ("e1", "e2")}, links=seen)
+    state = link_state(task=two, containers={"t": ("e1", "e2")}, links=seen)
     missing = p.check_links(0.0, state).missing_since
     assert {place[1] for place in missing} == {"red"}
     none = replace(state, links={**links(), **links(network="red")})
@@ -121,7 +121,10 @@ def test_link_seen_within_recheck_delay_is_not_lost(looks: list[tuple[float, boo
         verdict = p.check_links(
             now,
             replace(
-                tethers(*plugged), containers_polled_at=engine_at, links_polled_at=now, missing_since=missing
+                link_state(*plugged),
+                containers_polled_at=engine_at,
+                links_polled_at=now,
+                missing_since=missing,
             ),
         )
         missing = dict(verdict.missing_since)

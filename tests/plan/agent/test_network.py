@@ -280,7 +280,7 @@ def test_local_ports_and_snat():
     assert local_tables.desired_mesh(mesh(here, there), "stranger") is None
 
 
-def dual(found: NetworkTable, *without: str) -> NetworkTable:
+def dual_stack(found: NetworkTable, *without: str) -> NetworkTable:
     """Return the table with IPv6 added, except on the nodes in `without`."""
 
     def more(one):
@@ -294,7 +294,7 @@ def dual(found: NetworkTable, *without: str) -> NetworkTable:
 
 
 def test_mesh_over_ipv6():
-    found = dual(mesh(endpoint(2), endpoint(3, OTHER)))
+    found = dual_stack(mesh(endpoint(2), endpoint(3, OTHER)))
     made = local_tables.desired_mesh(found, ME)
     assert made.addresses == ("10.0.0.2", "fd00::10.0.0.2")
     assert made.ports[0].backends == ("10.0.0.2", "10.0.0.3", "fd00::10.0.0.2", "fd00::10.0.0.3")
@@ -304,12 +304,12 @@ def test_mesh_over_ipv6():
     assert [(item.address, item.address6) for item in sandbox.returns] == [
         ("10.0.0.2", "fd00::10.0.0.2"), ("10.0.0.3", "fd00::10.0.0.3"),
     ]  # fmt: skip
-    local = local_tables.desired_mesh(dual(mesh(endpoint(2), endpoint(3, OTHER), source="local")), ME)
+    local = local_tables.desired_mesh(dual_stack(mesh(endpoint(2), endpoint(3, OTHER), source="local")), ME)
     assert local.ports[0].backends == ("10.0.0.2", "fd00::10.0.0.2")
 
 
 def test_node_without_ipv6_uses_ipv4():
-    found = dual(mesh(endpoint(2), endpoint(3, OTHER)), ME)
+    found = dual_stack(mesh(endpoint(2), endpoint(3, OTHER)), ME)
     assert local_tables.desired_mesh(found, ME).ports[0].backends == ("10.0.0.2", "10.0.0.3")
     assert local_tables.desired_mesh(found, OTHER).ports[0].backends == (
         "10.0.0.2",

@@ -28,7 +28,7 @@ PEERS = ("10.0.0.2", "10.0.0.3", "10.0.0.4")
 Passes = Callable[[str, float, random.Random], bool]
 
 
-class Wire:
+class SimulatedPeers:
     """Simulated peers that reply after `delay` while `passes` allows the round trip.
 
     Each also sends keepalives on its own schedule, acknowledging the last sequence number it received.
@@ -88,7 +88,7 @@ def dead(*keys: str, since: float) -> Passes:
 @given(st.floats(101, 102), st.floats(0.0001, 0.15))
 @settings(max_examples=60, deadline=None)
 def test_only_dead_peer_is_lost_within_a_second(since: float, delay: float) -> None:
-    transport = Wire(dead(PEERS[1], since=since), delay=delay)
+    transport = SimulatedPeers(dead(PEERS[1], since=since), delay=delay)
     transport.until(since + 10, lambda: bool(transport.lost))
     assert transport.losses
     assert LOSS_TIMEOUT - PROBE_INTERVAL <= transport.losses[0][0] - since <= 1.0
@@ -102,35 +102,35 @@ def test_no_peer_is_lost_when_all_are_unresponsive(since: float, seed: int, loss
     def passes(_key: str, now: float, rng: random.Random) -> bool:
         return now < since and rng.random() > loss
 
-    transport = Wire(passes, seed=seed)
+    transport = SimulatedPeers(passes, seed=seed)
     transport.until(since + 20)
     assert transport.losses == []
 
 
 def test_only_peer_and_never_seen_peer_are_not_lost() -> None:
-    transport = Wire(dead(PEERS[0], since=101), peers=PEERS[:1])
+    transport = SimulatedPeers(dead(PEERS[0], since=101), peers=PEERS[:1])
     transport.until(110)
     assert transport.lost == set()
-    blocked = Wire(dead(PEERS[0], since=0))
+    blocked = SimulatedPeers(dead(PEERS[0], since=0))
     blocked.until(110)
     assert blocked.lost == set()
 
 
 def test_isolation_does_not_change_lost_set() -> None:
-    transport = Wire(lambda key, now, _: now < 101 or (key != PEERS[0] and now < 105))
+    transport = SimulatedPeers(lambda key, now, _: now < 101 or (key != PEERS[0] and now < 105))
     transport.until(120)
     assert transport.lost == {PEERS[0]}
 
 
 def test_all_but_one_may_die_at_once() -> None:
-    transport = Wire(dead(*PEERS[:2], since=101))
+    transport = SimulatedPeers(dead(*PEERS[:2], since=101))
     transport.until(102.05)
     assert transport.lost == set(PEERS[:2])
 
 
 def test_recovery_needs_several_replies() -> None:
     back = 105.0
-    transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101 or now >= back)
+    transport = SimulatedPeers(lambda key, now, _: key != PEERS[0] or now < 101 or now >= back)
     transport.until(back + 0.5)
     assert transport.lost == {PEERS[0]}
     transport.until(back + 1.5)
@@ -138,7 +138,7 @@ def test_recovery_needs_several_replies() -> None:
 
 
 def test_sporadic_replies_do_not_recover_peer() -> None:
-    transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101 or int(now * 10) % 20 == 0)
+    transport = SimulatedPeers(lambda key, now, _: key != PEERS[0] or now < 101 or int(now * 10) % 20 == 0)
     transport.until(160)
     assert transport.lost == {PEERS[0]}
     assert len(transport.losses) == 1
@@ -146,7 +146,7 @@ def test_sporadic_replies_do_not_recover_peer() -> None:
 
 @pytest.mark.parametrize("seconds", [0.5, 2.0, 60.0])
 def test_local_stall_loses_no_peers(seconds: float) -> None:
-    transport = Wire(lambda *_: True)
+    transport = SimulatedPeers(lambda *_: True)
     transport.stall = (101.0, seconds)
     transport.until(101 + seconds + 5)
     assert transport.losses == []
@@ -155,9 +155,9 @@ def test_local_stall_loses_no_peers(seconds: float) -> None:
 # ---------------------------------------------------------------- 5% packet loss
 
 
-def questions_until_lost() -> int:
+def probes_until_lost() -> int:
     """Return the number of consecutive lost probes that causes a false positive."""
-    transport = Wire(lambda key, now, _: key != PEERS[0] or now < 101)
+    transport = SimulatedPeers(lambda key, now, _: key != PEERS[0] or now < 101)
     asked: list[float] = []
     inner = transport.passes
     transport.passes = lambda key, now, rng: (
@@ -171,19 +171,19 @@ def questions_until_lost() -> int:
 def test_false_positive_rate_at_five_percent_loss() -> None:
     round_trip = 1 - 0.95**2  # the probe or the reply may be lost
     chances = 3600 / PROBE_INTERVAL
-    assert questions_until_lost() >= 11
-    assert round_trip ** questions_until_lost() * chances < 1e-5  # false positives per peer-hour
+    assert probes_until_lost() >= 11
+    assert round_trip ** probes_until_lost() * chances < 1e-5  # false positives per peer-hour
 
 
 def test_no_false_positive_in_an_hour_at_five_percent_loss() -> None:
-    transport = Wire(lambda _key, _now, rng: rng.random() > 0.05 and rng.random() > 0.05)
+    transport = SimulatedPeers(lambda _key, _now, rng: rng.random() > 0.05 and rng.random() > 0.05)
     transport.until(100 + 3600)
     assert transport.losses == []
 
 
 def test_dead_peer_is_detected_on_lossy_network() -> None:
     for seed in range(50):
-        transport = Wire(
+        transport = SimulatedPeers(
             lambda key, now, rng: rng.random() > 0.1 and (key != PEERS[0] or now < 101), seed=seed
         )
         transport.until(102.3)
@@ -196,7 +196,7 @@ def test_dead_peer_is_detected_on_lossy_network() -> None:
 @pytest.mark.parametrize(("count", "within"), [(3, 1.0), (32, 1.0), (100, 1.3), (250, 2.3)])
 def test_many_peers_stay_within_probe_rate_and_are_detected(count: int, within: float) -> None:
     peers = tuple(f"10.0.{item // 250}.{item % 250 + 1}" for item in range(count))
-    transport = Wire(dead(peers[1], since=110), peers=peers)
+    transport = SimulatedPeers(dead(peers[1], since=110), peers=peers)
     transport.until(110)
     assert transport.asked <= min(count / PROBE_INTERVAL, probes.MAX_PROBE_RATE) * 10 * 1.1 + count
     transport.until(120, lambda: bool(transport.lost))
@@ -204,7 +204,7 @@ def test_many_peers_stay_within_probe_rate_and_are_detected(count: int, within: 
 
 
 def test_early_timer_needs_no_second_tick() -> None:
-    transport = Wire(lambda *_: True)
+    transport = SimulatedPeers(lambda *_: True)
     transport.until(110)
     found = tick(transport.watch, transport.now - 0.001, PEERS, transport.greeted())
     assert found.keepalive == PEERS
@@ -235,12 +235,14 @@ peer_states = st.builds(
     streak=st.integers(0, 4),
     lost=st.booleans(),
 )
-watches = st.dictionaries(st.sampled_from(PEERS), peer_states).map(
+detector_states = st.dictionaries(st.sampled_from(PEERS), peer_states).map(
     lambda peers: DetectorState(peers, wake_at=100.0)
 )
 
 
-@given(watches, st.lists(st.tuples(st.sampled_from(PEERS), st.floats(99, 100)), max_size=8), st.randoms())
+@given(
+    detector_states, st.lists(st.tuples(st.sampled_from(PEERS), st.floats(99, 100)), max_size=8), st.randoms()
+)
 @example(
     DetectorState(
         {PEERS[0]: Peer(last_reply=90.0, missed=7), PEERS[1]: Peer(last_reply=100.0)}, wake_at=100.0
@@ -272,11 +274,11 @@ def test_constants_are_consistent() -> None:
 
 # ---------------------------------------------------------------- effect on network tables
 
-THERE = frozenset({"192.0.2.2"})
+REMOTE = frozenset({"192.0.2.2"})
 
 
-def seen(of: NetworkTable) -> set[str]:
-    return {item.id for item in probes.exclude_lost_peers(of, THERE).endpoints if item.serving}
+def serving_ids(of: NetworkTable) -> set[str]:
+    return {item.id for item in probes.exclude_lost_peers(of, REMOTE).endpoints if item.serving}
 
 
 def test_lost_peers_are_excluded_from_balancers_mesh_and_dns() -> None:
@@ -286,9 +288,9 @@ def test_lost_peers_are_excluded_from_balancers_mesh_and_dns() -> None:
         "10.0.1.1",
         "10.0.1.2",
     )
-    cut = probes.exclude_lost_peers(front, THERE)
+    cut = probes.exclude_lost_peers(front, REMOTE)
     assert local_tables.SandboxTables({"n1": cut}).table("t1").services[0].backends == ("10.0.1.1",)
-    assert local_tables.desired_mesh(probes.exclude_lost_peers(ingress, THERE), ME).ports[0].backends == (
+    assert local_tables.desired_mesh(probes.exclude_lost_peers(ingress, REMOTE), ME).ports[0].backends == (
         "10.0.0.1",
     )
     resolver = dns.Resolver({"n1": cut}, {})
@@ -301,10 +303,10 @@ def test_lost_peers_are_excluded_from_balancers_mesh_and_dns() -> None:
 def test_service_with_only_lost_backends_keeps_them() -> None:
     gone, other = endpoint(2, OTHER), endpoint(3, OTHER, service="s2")
     both = table(endpoint(1), gone, other)
-    assert seen(both) == {"t1", "t3"}
-    assert probes.exclude_lost_peers(table(gone, other), THERE) == table(gone, other)
+    assert serving_ids(both) == {"t1", "t3"}
+    assert probes.exclude_lost_peers(table(gone, other), REMOTE) == table(gone, other)
     # An endpoint that is not serving does not count as an alternative.
-    assert seen(table(endpoint(1, serving=False), gone)) == {"t2"}
+    assert serving_ids(table(endpoint(1, serving=False), gone)) == {"t2"}
 
 
 def test_unaffected_table_is_returned_unchanged() -> None:

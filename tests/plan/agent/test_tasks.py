@@ -218,8 +218,8 @@ def replace_state(task: AssignedTask, state: TaskState) -> AssignedTask:
 
 
 states = st.sampled_from([s for s in TaskState if s >= TaskState.ASSIGNED and s is not TaskState.REMOVE])
-desires = st.sampled_from([TaskState.READY, TaskState.RUNNING, TaskState.SHUTDOWN, TaskState.REMOVE])
-words = st.sampled_from(["created", "running", "paused", "exited", "dead", "removing"])
+desired_states = st.sampled_from([TaskState.READY, TaskState.RUNNING, TaskState.SHUTDOWN, TaskState.REMOVE])
+container_states = st.sampled_from(["created", "running", "paused", "exited", "dead", "removing"])
 healths = st.sampled_from(["", "starting", "healthy", "unhealthy"])
 
 
@@ -229,7 +229,7 @@ published = st.lists(
     ),
     max_size=3,
 )
-looks = st.builds(
+socket_states = st.builds(
     readiness.SocketState,
     ports=st.frozensets(st.integers(79, 82)),
     elapsed=st.floats(0, 30),
@@ -249,8 +249,8 @@ def publishing(task: n.LocalTask, ports: list[tuple[int, str, str]], wait: str |
 
 
 @given(
-    states, desires, st.none() | st.tuples(words, healths, st.integers(0, 255)), st.booleans(), st.booleans(),
-    published, looks, waits, st.booleans(),
+    states, desired_states, st.none() | st.tuples(container_states, healths, st.integers(0, 255)), st.booleans(), st.booleans(),
+    published, socket_states, waits, st.booleans(),
 )  # fmt: skip
 def test_invariants(
     state: TaskState, desired: TaskState, seen: tuple[str, str, int] | None, prepared: bool, leaving: bool,
@@ -280,11 +280,11 @@ def test_invariants(
     assert not any(isinstance(action, n.Report) for action in again) or again != actions
     if executor:
         assert [action for action in again if not isinstance(action, n.Report)] == executor
-    waiting = _law_of_listening(task, current, found, ports, wait)
+    waiting = _check_readiness_rule(task, current, found, ports, wait)
     assert waiting == any(isinstance(action, readiness.AwaitPorts) for action in actions)
 
 
-def _law_of_listening(
+def _check_readiness_rule(
     before: n.LocalTask, after: n.LocalTask, found: tuple[n.Container, ...],
     ports: list[tuple[int, str, str]], wait: str | None,
 ) -> bool:  # fmt: skip

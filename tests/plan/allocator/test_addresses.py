@@ -23,7 +23,7 @@ def attached(*names: str, **rest):
     return {"Networks": [{"Target": f"network-{name}"} for name in names], **rest}
 
 
-def stage(*names: str) -> PlanHarness:
+def make_harness(*names: str) -> PlanHarness:
     made = PlanHarness(make_node("w1"), make_node("w2"))
     made.create_ingress()
     for name in names:
@@ -36,7 +36,7 @@ def addresses(found: PlanHarness, key: str) -> list[str]:
 
 
 def test_vip_and_task_addresses_are_allocated_in_first_batch():
-    cluster = stage("front")
+    cluster = make_harness("front")
     key = cluster.create(spec("web", 3, template=attached("front")))
     service = cluster.state.services[key]
     assert [vip.address for vip in service.vips] == ["10.0.1.2/24"]
@@ -45,7 +45,7 @@ def test_vip_and_task_addresses_are_allocated_in_first_batch():
 
 
 def test_dnsrr_has_no_vip():
-    cluster = stage("front")
+    cluster = make_harness("front")
     key = cluster.create(spec("web", 1, template=attached("front"), EndpointSpec={"Mode": "dnsrr"}))
     assert cluster.state.services[key].vips == ()
     assert addresses(cluster, key) == ["10.0.1.2/24"]
@@ -72,7 +72,7 @@ def test_one_vip_per_ip_version_except_on_ingress():
 
 
 def test_published_port_allocates_ingress_addresses():
-    cluster = stage("front")
+    cluster = make_harness("front")
     ports = {"Ports": [{"TargetPort": 80}]}
     key = cluster.create(spec("web", 1, template=attached("front"), EndpointSpec=ports))
     (task,) = cluster.live(key)
@@ -84,7 +84,7 @@ def test_published_port_allocates_ingress_addresses():
 
 
 def test_addresses_come_from_ip_range():
-    cluster = stage()
+    cluster = make_harness()
     cluster.create_network("narrow", IPAM={"Config": [{"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.64/29"}]})
     key = cluster.create(spec("web", 4, template=attached("narrow")))
     given = [cluster.state.services[key].vips[0].address, *addresses(cluster, key)]
@@ -94,7 +94,7 @@ def test_addresses_come_from_ip_range():
 
 @pytest.mark.parametrize("source", ["", "snat", "local"])
 def test_aliases_and_source_mode_appear_in_tables(source):
-    cluster = stage("front")
+    cluster = make_harness("front")
     places = {"Networks": [{"Target": "network-front", "Aliases": ["www"], "DriverOpts": {"k": "v"}}]}
     ports = {"Ports": [{"TargetPort": 80, "PublishedPort": 8080, **({"Source": source} if source else {})}]}
     key = cluster.create(spec("web", 1, template=places, EndpointSpec=ports))
@@ -108,7 +108,7 @@ def test_aliases_and_source_mode_appear_in_tables(source):
 
 
 def test_update_keeps_vip_and_freed_address_is_reused_last():
-    cluster = stage("front")
+    cluster = make_harness("front")
     key = cluster.create(spec("web", 2, template=attached("front")))
     vip, before = cluster.state.services[key].vips, addresses(cluster, key)
     cluster.run_agents()
@@ -151,7 +151,7 @@ def test_freed_address_is_reused_last_with_partial_commits(count):
 
 
 def test_task_on_full_network_is_pending_until_an_address_is_freed():
-    cluster = stage()
+    cluster = make_harness()
     cluster.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
     key = cluster.create(spec("web", 5, template=attached("small")))
     cluster.run_agents()
@@ -205,7 +205,7 @@ def test_node_immediately_gets_address_released_by_service():
 
 
 def test_allocation_across_networks_is_atomic():
-    cluster = stage("front")
+    cluster = make_harness("front")
     cluster.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/30"}]})
     key = cluster.create(spec("web", 1, template=attached("front", "small")))
     assert not addresses_of_waiting(cluster, key)
@@ -224,7 +224,7 @@ def table_of(cluster: PlanHarness, name: str):
 
 
 def test_endpoints_are_listed_before_serving_and_stop_serving_before_shutdown():
-    cluster = stage("front")
+    cluster = make_harness("front")
     key = cluster.create(spec("web", 2, template=attached("front")))
     assert [endpoint.serving for endpoint in table_of(cluster, "front").endpoints] == [False, False]
     cluster.run_agents()
@@ -236,7 +236,7 @@ def test_endpoints_are_listed_before_serving_and_stop_serving_before_shutdown():
 
 
 def test_suspect_node_gets_no_traffic_unless_it_is_the_last():
-    cluster = stage("front")
+    cluster = make_harness("front")
     cluster.create(spec("web", 2, template=attached("front")))
     cluster.run_agents()
     cluster.set_node("w1", state=NodeState.DISCONNECTED)
@@ -247,7 +247,7 @@ def test_suspect_node_gets_no_traffic_unless_it_is_the_last():
 
 
 def test_leader_change_removes_no_backends():
-    cluster = stage("front")
+    cluster = make_harness("front")
     cluster.create(spec("web", 2, template=attached("front")))
     cluster.run_agents()
     for name in ("w1", "w2"):
@@ -257,7 +257,7 @@ def test_leader_change_removes_no_backends():
 
 def test_ipv6_network_mtu_is_at_least_1280():
     """A smaller MTU from one node would break the links on all nodes. Oversized packets are fragmented."""
-    cluster = stage("four")
+    cluster = make_harness("four")
     cluster.create_network("six", EnableIPv6=True)
     cluster.create(spec("web", 2, template=attached("six", "four")))
     cluster.set_node("w1", about={"mtu": 1280})
@@ -265,7 +265,7 @@ def test_ipv6_network_mtu_is_at_least_1280():
 
 
 def test_smallest_link_mtu_sets_network_mtu():
-    cluster = stage("front")
+    cluster = make_harness("front")
     cluster.create(spec("web", 2, template=attached("front")))
     assert table_of(cluster, "front").mtu == 1450
     cluster.set_node("w1", about={"mtu": 1400})
@@ -277,7 +277,7 @@ def test_smallest_link_mtu_sets_network_mtu():
 
 
 def test_node_gets_task_networks_and_ingress_once_a_port_is_published():
-    cluster = stage("front", "back")
+    cluster = make_harness("front", "back")
     ingress = cluster.state.ingress_network()
     cluster.create(spec("web", 2, template=attached("front")))
     assert tables.node_networks(cluster.state, "node-w1") == {"network-front"}
@@ -292,7 +292,7 @@ def test_node_gets_task_networks_and_ingress_once_a_port_is_published():
 
 
 def test_sctp_defaults_to_snat():
-    cluster = stage("front")
+    cluster = make_harness("front")
     ports = [
         {"TargetPort": 80, "PublishedPort": 8080, "Protocol": protocol} for protocol in ("sctp", "tcp", "udp")
     ]
@@ -306,7 +306,7 @@ def test_sctp_defaults_to_snat():
 # ---------------------------------------------------------------- the routing mesh over IPv6
 
 
-def ways(cluster: PlanHarness, name: str) -> list[bool]:
+def ingress_ipv6_flags(cluster: PlanHarness, name: str) -> list[bool]:
     """Return, for each of the node's ingress addresses, whether it is IPv6."""
     return [":" in item for item in cluster.state.nodes[f"node-{name}"].ingress]
 
@@ -314,10 +314,10 @@ def ways(cluster: PlanHarness, name: str) -> list[bool]:
 def test_node_has_ingress_ipv6_while_its_kernel_supports_it():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)), make_node("w2"))
     ingress = cluster.create_ingress()
-    assert (ways(cluster, "w1"), ways(cluster, "w2")) == ([False, True], [False])
+    assert (ingress_ipv6_flags(cluster, "w1"), ingress_ipv6_flags(cluster, "w2")) == ([False, True], [False])
     first = cluster.state.nodes["node-w1"].ingress
     cluster.set_node("w2", about={"features": ("ipv6", "overlay")})
-    assert ways(cluster, "w2") == [False, True]
+    assert ingress_ipv6_flags(cluster, "w2") == [False, True]
     cluster.set_node("w1", about={"features": ()})
     assert cluster.state.nodes["node-w1"].ingress == first[:1]
     numbers = {
@@ -362,7 +362,7 @@ def test_ingress_drops_ipv6_when_mtu_is_too_small():
 def test_ipv4_only_ingress_gives_nodes_no_ipv6():
     cluster = PlanHarness(make_node("w1", features=("ipv6",)))
     cluster.create_network("old", Ingress=True)
-    assert ways(cluster, "w1") == [False]
+    assert ingress_ipv6_flags(cluster, "w1") == [False]
 
 
 def test_ingress_falls_back_to_ipv4_when_ipv6_subnet_is_full():
@@ -370,7 +370,7 @@ def test_ingress_falls_back_to_ipv4_when_ipv6_subnet_is_full():
     cluster.create_network(
         "tight", Ingress=True, EnableIPv6=True, IPAM={"Config": [{"Subnet": "2001:db8::/126"}]}
     )
-    found = sorted(tuple(ways(cluster, f"w{number}")) for number in (1, 2, 3))
+    found = sorted(tuple(ingress_ipv6_flags(cluster, f"w{number}")) for number in (1, 2, 3))
     assert found == [(False,), (False, True), (False, True)]
 
 

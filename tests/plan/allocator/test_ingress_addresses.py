@@ -12,12 +12,12 @@ from tests.plan.harness import PlanHarness, make_node, spec
 PUBLISHED = {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}
 
 
-def held(found: PlanHarness) -> dict[str, str]:
+def ingress_addresses(found: PlanHarness) -> dict[str, str]:
     """Return the ingress addresses by node."""
     return {node.hostname: node.ingress[0] for node in found.state.nodes if node.ingress}
 
 
-def ask(found: PlanHarness, command: c.AnyCommand) -> None:
+def submit(found: PlanHarness, command: c.AnyCommand) -> None:
     found.put(*admit(found.now, found.state, command, {})[0])
     found.plan()
 
@@ -30,9 +30,9 @@ def test_join_alone_allocates_no_address() -> None:
         join = c.JoinNode(id=key, role=Role.WORKER, address="192.0.2.7", certificate="", hostname=key)
         stage.put(*admit(stage.now, stage.state, join, {})[0])
     stage.plan()
-    assert list(held(stage)) == ["w1"]
-    ask(stage, c.ObserveNode(node="x7", state=NodeState.READY))
-    assert sorted(held(stage)) == ["w1", "x7"]
+    assert list(ingress_addresses(stage)) == ["w1"]
+    submit(stage, c.ObserveNode(node="x7", state=NodeState.READY))
+    assert sorted(ingress_addresses(stage)) == ["w1", "x7"]
     service = stage.create(spec("web", 3, EndpointSpec=PUBLISHED))
     stage.run_agents()
     assert len(stage.running(service)) == 3
@@ -41,10 +41,10 @@ def test_join_alone_allocates_no_address() -> None:
 def test_briefly_down_node_keeps_its_address() -> None:
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     stage.create_ingress()
-    before = held(stage)
+    before = ingress_addresses(stage)
     for state in (NodeState.DISCONNECTED, NodeState.UNKNOWN, NodeState.DOWN):
         stage.set_node("w2", state=state)
-        assert held(stage) == before
+        assert ingress_addresses(stage) == before
 
 
 def test_address_is_released_after_a_day_down() -> None:
@@ -56,12 +56,12 @@ def test_address_is_released_after_a_day_down() -> None:
     assert wake == stage.now + ORPHAN_TIMEOUT
     stage.now = wake - SECOND
     assert stage.plan().wake_at == wake
-    assert sorted(held(stage)) == ["w1", "w2"]
+    assert sorted(ingress_addresses(stage)) == ["w1", "w2"]
     stage.now = wake
     assert stage.plan().wake_at is None
-    assert list(held(stage)) == ["w1"]
+    assert list(ingress_addresses(stage)) == ["w1"]
     stage.set_node("w2", state=NodeState.READY)
-    assert sorted(held(stage)) == ["w1", "w2"]
+    assert sorted(ingress_addresses(stage)) == ["w1", "w2"]
 
 
 def test_replacing_nodes_without_node_rm_leaks_no_addresses() -> None:

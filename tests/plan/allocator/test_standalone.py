@@ -18,7 +18,7 @@ from swarmpy.state.invariants import check
 from tests.plan.harness import PlanHarness, make_node, spec
 
 
-def stage() -> PlanHarness:
+def make_harness() -> PlanHarness:
     made = PlanHarness(make_node("w1"), make_node("w2"))
     made.create_network("front", Attachable=True)
     made.create_network("small", Attachable=True, IPAM={"Config": [{"Subnet": "10.9.0.0/30"}]})
@@ -26,7 +26,7 @@ def stage() -> PlanHarness:
     return made
 
 
-def ask(found: PlanHarness, command: object) -> None:
+def submit(found: PlanHarness, command: object) -> None:
     changes, _ = admit(found.now, found.state, command, {})
     found.put(*changes)
     found.plan()
@@ -37,12 +37,12 @@ def attach(
     found: PlanHarness, key: str, *names: str, on: str = "w1", ip: tuple[str, ...] = (), **more: str
 ) -> StandaloneContainer:
     places = tuple(Attachment(network_id=f"network-{name}", addresses=ip) for name in names)
-    ask(found, AttachContainer(id=key, node=f"node-{on}", networks=places, **more))
+    submit(found, AttachContainer(id=key, node=f"node-{on}", networks=places, **more))
     return found.state.standalone_containers[key]
 
 
 def test_container_gets_an_address_and_is_visible_on_both_nodes():
-    found = stage()
+    found = make_harness()
     service = found.create(spec("web", 1, template={"Networks": [{"Target": "network-front"}]}))
     standalone = attach(found, "g", "front", on="w2", name="box", container_id="c" * 64)
     held = [found.state.services[service].vips[0].address, found.live(service)[0].networks[0].addresses[0]]
@@ -57,17 +57,17 @@ def test_container_gets_an_address_and_is_visible_on_both_nodes():
 
 
 def test_last_address_is_allocated_once_and_freed_on_detach():
-    found = stage()
+    found = make_harness()
     attach(found, "g1", "small")
     with pytest.raises(FailedPrecondition, match="no address is free in network small"):
         attach(found, "g2", "front", "small")
     assert "g2" not in found.state.standalone_containers, "attachment is all or nothing"
-    ask(found, DetachContainer(id="g1", node="node-w1"))
+    submit(found, DetachContainer(id="g1", node="node-w1"))
     assert attach(found, "g2", "front", "small").networks[1].addresses == ("10.9.0.2/30",)
 
 
 def test_attach_and_detach_are_idempotent_and_per_network():
-    found = stage()
+    found = make_harness()
     first = attach(found, "g", "front", name="box")
     assert attach(found, "g", "front").networks == first.networks
     before = found.state.version
@@ -75,25 +75,25 @@ def test_attach_and_detach_are_idempotent_and_per_network():
     assert found.state.standalone_containers["g"] == first
     assert found.state.version <= before + 1
     assert len(attach(found, "g", "small").networks) == 2
-    ask(found, DetachContainer(id="g", node="node-w1", networks=("network-small",)))
+    submit(found, DetachContainer(id="g", node="node-w1", networks=("network-small",)))
     assert found.state.standalone_containers["g"].networks == first.networks
     assert not found.state.standalones_in("network-small")
-    ask(found, DetachContainer(id="g", node="node-w1", networks=("network-front",)))
+    submit(found, DetachContainer(id="g", node="node-w1", networks=("network-front",)))
     assert not found.state.standalone_containers.rows
-    ask(found, DetachContainer(id="g", node="node-w1"))
+    submit(found, DetachContainer(id="g", node="node-w1"))
 
 
 @pytest.mark.parametrize("called", ["front", "network-front", "network-f"])
 def test_network_references_are_resolved(called: str):
-    found = stage()
-    ask(found, AttachContainer(id="g", node="node-w1", networks=(Attachment(network_id=called),)))
+    found = make_harness()
+    submit(found, AttachContainer(id="g", node="node-w1", networks=(Attachment(network_id=called),)))
     assert [network.network_id for network in found.state.standalone_containers["g"].networks] == [
         "network-front"
     ]
 
 
 def test_requested_address_is_granted_unless_in_use():
-    found = stage()
+    found = make_harness()
     assert attach(found, "g1", "front", ip=("10.0.0.77",)).networks[0].addresses == ("10.0.0.77/24",)
     for address, kind, text in (
         ("10.0.0.77/24", FailedPrecondition, "Address already in use"),
@@ -124,14 +124,14 @@ def test_requested_address_is_granted_unless_in_use():
     ],
 )  # fmt: skip
 def test_invalid_command_is_rejected(command: object, kind: type[ClusterError], text: str):
-    found = stage()
+    found = make_harness()
     attach(found, "g", "front", name="box")
     with pytest.raises(kind, match=text):
-        ask(found, command)
+        submit(found, command)
 
 
 def test_attachments_of_lost_node_are_freed_for_pending_tasks():
-    found = stage()
+    found = make_harness()
     attach(found, "g", "small")
     body = spec(
         "web", 1, template={"Networks": [{"Target": "network-small"}]}, EndpointSpec={"Mode": "dnsrr"}
@@ -145,7 +145,7 @@ def test_attachments_of_lost_node_are_freed_for_pending_tasks():
     assert not found.state.standalone_containers.rows
     assert found.live(service)[0].networks[0].addresses == ("10.9.0.2/30",)
     attach(found, "g", "front", on="w2")
-    ask(found, LeaveCluster(node="node-w2"))
+    submit(found, LeaveCluster(node="node-w2"))
     assert not found.state.standalone_containers.rows
     found.set_node("w1", state=NodeState.READY)
     attach(found, "g", "front")
@@ -156,7 +156,7 @@ def test_attachments_of_lost_node_are_freed_for_pending_tasks():
 # ---------------------------------------------------------------- agent reports
 
 
-def seen(**options: str) -> p.ObservedStandalone | None:
+def observe(**options: str) -> p.ObservedStandalone | None:
     given = {
         OPTION_PREFIX + "task": "g",
         OPTION_PREFIX + "network": "n",
@@ -165,7 +165,7 @@ def seen(**options: str) -> p.ObservedStandalone | None:
     return p.parse_standalone("c" * 64, "box", "box1", {"front": given})
 
 
-def told(*standalones: str, name: str = "box") -> dict[str, NetworkTable]:
+def tables_with(*standalones: str, name: str = "box") -> dict[str, NetworkTable]:
     ends = tuple(
         Endpoint(
             id=standalone,
@@ -187,27 +187,29 @@ def told(*standalones: str, name: str = "box") -> dict[str, NetworkTable]:
     }
 
 
-def look(tables_: dict[str, NetworkTable], *here: p.ObservedStandalone, **more) -> p.AttachmentPlan:
+def plan_attachments(
+    tables_: dict[str, NetworkTable], *here: p.ObservedStandalone, **more
+) -> p.AttachmentPlan:
     return p.plan(more.pop("now", 0.0), p.AttachmentState("n1", tables_, here, **more))
 
 
 def test_attachment_without_container_is_released_unless_being_created():
-    first = look(told("g"))
+    first = plan_attachments(tables_with("g"))
     assert (first.release, first.recheck_after) == ((), p.RELEASE_DELAY)
-    later = look(told("g"), now=p.RELEASE_DELAY, missing_since=first.missing_since)
+    later = plan_attachments(tables_with("g"), now=p.RELEASE_DELAY, missing_since=first.missing_since)
     assert later.release == (p.Release("g", ("n",)),)
-    assert look(told("g"), now=99.0, expected=frozenset({"g"})).missing_since == {}
-    one = seen()
+    assert plan_attachments(tables_with("g"), now=99.0, expected=frozenset({"g"})).missing_since == {}
+    one = observe()
     assert one is not None
-    kept = look(told("g"), one, now=99.0, missing_since=first.missing_since)
+    kept = plan_attachments(tables_with("g"), one, now=99.0, missing_since=first.missing_since)
     assert (kept.release, kept.register, kept.missing_since, kept.recheck_after) == ((), (), {}, None)
 
 
 def test_unattached_or_renamed_container_is_reported_with_its_address():
-    one = seen(**{ALIASES_OPTION: "a,b"})
+    one = observe(**{ALIASES_OPTION: "a,b"})
     assert one is not None
-    assert look(told(), one).register == (p.Register(one),)
-    assert look(told("g", name="old"), one).register == (p.Register(one),)
+    assert plan_attachments(tables_with(), one).register == (p.Register(one),)
+    assert plan_attachments(tables_with("g", name="old"), one).register == (p.Register(one),)
     (place,) = one.attachments.values()
     assert (place.addresses, place.aliases) == (("10.0.0.5/24",), ("a", "b"))
     assert p.parse_standalone("c", "x", "x", {"bridge": {}}) is None

@@ -28,7 +28,7 @@ NETWORK = "network-front"
 ALL = ("node-a", "node-b", "node-c")
 
 
-class Ward:
+class DiagnosticCluster:
     """Three healthy nodes with a service on a network. Tests override individual reports."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Ward:
 
 
 def test_shadowed_port_is_reported() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     stage = ward.stage
     stage.create_ingress()
     stage.create(spec("api", EndpointSpec={"Ports": [{"TargetPort": 80, "PublishedPort": 2400}]}))
@@ -86,8 +86,8 @@ def only(found: tuple[Finding, ...]) -> Finding:
     return found[0]
 
 
-def crossings(*pairs: tuple[str, str], small: bool = False) -> list[NodeReport]:
-    ward = Ward()
+def failed_path_reports(*pairs: tuple[str, str], small: bool = False) -> list[NodeReport]:
+    ward = DiagnosticCluster()
     by_node: dict[str, list[OverlayPath]] = {}
     for one, other in pairs:
         by_node.setdefault(f"node-{one}", []).append(
@@ -97,12 +97,12 @@ def crossings(*pairs: tuple[str, str], small: bool = False) -> list[NodeReport]:
 
 
 def test_healthy_cluster_has_no_findings() -> None:
-    assert Ward().findings() == ()
+    assert DiagnosticCluster().findings() == ()
 
 
 def test_node_without_serving_task_is_reported_as_unprobed() -> None:
     """Its only task is waiting for a restart, so a blocked port on that node would go unnoticed."""
-    ward = Ward()
+    ward = DiagnosticCluster()
     ward.stage.report(next(iter(ward.state.tasks_on("node-c"))), TaskState.FAILED)
     assert diagnostics.nodes_to_query(ward.state, [NETWORK], all_nodes=False) == ALL
     found = only(ward.findings())
@@ -112,7 +112,7 @@ def test_node_without_serving_task_is_reported_as_unprobed() -> None:
 
 
 def test_only_node_on_a_network_needs_no_probe() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     lone = ward.stage.create_network("lone")
     ward.stage.create(spec("hermit", 1, template={"Networks": [{"Target": lone}]}))
     [carrier] = diagnostics.nodes_to_query(ward.state, [lone], all_nodes=False)
@@ -121,7 +121,7 @@ def test_only_node_on_a_network_needs_no_probe() -> None:
 
 
 def test_all_nodes_on_a_network_are_queried() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     assert diagnostics.nodes_to_query(ward.state, [NETWORK], all_nodes=False) == ALL
     ward.stage.create_network("empty")
     assert diagnostics.nodes_to_query(ward.state, ["network-empty"], all_nodes=False) == ()
@@ -129,7 +129,7 @@ def test_all_nodes_on_a_network_are_queried() -> None:
 
 
 def test_unresponsive_node_is_reported_with_peers_that_lost_it() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     found = only(ward.findings(silent=("node-c",)))
     assert (found.kind, found.node) == ("problem", "c")
     assert "the node did not respond (its state on the leader is ready)" in found.what
@@ -142,7 +142,7 @@ def test_unresponsive_node_is_reported_with_peers_that_lost_it() -> None:
 
 
 def test_stale_table_is_a_problem_unless_changing() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     old = ward.report("node-b")
     before = ward.state
     stale = ward.report("node-b", digests={NETWORK: "0123456789abcdef"})
@@ -163,14 +163,14 @@ def test_stale_table_is_a_problem_unless_changing() -> None:
 
 
 def test_network_removed_during_check_is_not_a_problem() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     before, known = ward.state, {item: ward.report(item) for item in ALL}
     ward.stage.put(Delete("network", NETWORK))
     assert diagnostics.diagnose(DiagnosticInput(before, ward.state, (NETWORK,), known, ())) == ()
 
 
 def test_node_reports_are_included_for_requested_networks() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     report = ward.report(
         "node-a",
         problems=(
@@ -192,7 +192,7 @@ def test_node_reports_are_included_for_requested_networks() -> None:
 
 
 def test_underlay_findings_name_the_port_or_packet_size() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     narrow = only(ward.findings(ward.report("node-a", paths=(UnderlayPath("192.0.2.2", 1472, True, False),))))
     assert "to b: the path to 192.0.2.2 passes small packets but drops packets of 1500 bytes" in narrow.what
     blocked = only(
@@ -208,7 +208,7 @@ def test_underlay_findings_name_the_port_or_packet_size() -> None:
 
 
 def test_implausibly_small_link_mtu_is_reported() -> None:
-    ward = Ward()
+    ward = DiagnosticCluster()
     ward.stage.set_node("b", about={"mtu": 1279})
     found = only(ward.findings())
     assert (found.kind, found.node) == ("problem", "b")
@@ -220,32 +220,32 @@ def test_implausibly_small_link_mtu_is_reported() -> None:
 
 
 def test_isolated_node_gets_a_single_finding() -> None:
-    ward = Ward()
-    found = only(ward.findings(*crossings(("a", "c"), ("b", "c"), ("c", "a"), ("c", "b"))))
+    ward = DiagnosticCluster()
+    found = only(ward.findings(*failed_path_reports(("a", "c"), ("b", "c"), ("c", "a"), ("c", "b"))))
     assert (found.kind, found.node, found.network) == ("problem", "c", "front")
     assert "no traffic passes between this node and any other node" in found.what
     assert "UDP port 4789" in found.help
 
 
 def test_single_blocked_path_is_reported() -> None:
-    found = only(Ward().findings(*crossings(("a", "c"))))
+    found = only(DiagnosticCluster().findings(*failed_path_reports(("a", "c"))))
     assert (found.node, found.what) == ("a", "cannot reach c over the network")
 
 
 def test_total_outage_is_reported_once() -> None:
     every = [(item, other) for item in "abc" for other in "abc" if item != other]
-    found = only(Ward().findings(*crossings(*every)))
+    found = only(DiagnosticCluster().findings(*failed_path_reports(*every)))
     assert (found.node, found.what) == ("all nodes", "no node can reach any other node over the network")
 
 
 def test_mtu_problems_are_distinguished_from_blocked_paths() -> None:
-    found = only(Ward().findings(*crossings(("a", "b"), small=True)))
+    found = only(DiagnosticCluster().findings(*failed_path_reports(("a", "b"), small=True)))
     assert found.what == "large packets do not reach b, but small ones do"
     assert "driver.mtu" in found.help
 
 
 def test_paths_to_unresponsive_nodes_are_not_reported() -> None:
-    found = Ward().findings(*crossings(("a", "c")), silent=("node-c",))
+    found = DiagnosticCluster().findings(*failed_path_reports(("a", "c")), silent=("node-c",))
     assert [item.node for item in found] == ["c"]
 
 

@@ -24,7 +24,7 @@ from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 HOUR = 3600 * SECOND
 
 
-def stage(*names: str, encrypted: bool = True) -> PlanHarness:
+def make_harness(*names: str, encrypted: bool = True) -> PlanHarness:
     made = PlanHarness(*(make_node(name, features=("encryption",)) for name in names or ("w1", "w2")))
     made.create_network("plain")
     if encrypted:
@@ -38,13 +38,13 @@ def ring(state: ClusterState) -> KeyRing:
 
 
 def test_no_keys_and_no_timer_without_an_encrypted_network() -> None:
-    made = stage(encrypted=False)
+    made = make_harness(encrypted=False)
     assert ring(made.state).keys == ()
     assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
 
 def test_encrypted_network_creates_three_keys_and_a_timer() -> None:
-    made = stage()
+    made = make_harness()
     found = ring(made.state)
     assert [key.number for key in found.keys] == [1, 2, 3]
     assert found.primary_key_number == 2
@@ -53,7 +53,7 @@ def test_encrypted_network_creates_three_keys_and_a_timer() -> None:
 
 
 def test_rotation_is_due_after_twelve_hours() -> None:
-    made = stage()
+    made = make_harness()
     before = ring(made.state)
     made.advance(12 * 3600 - 1)
     assert ring(made.state) == before
@@ -68,7 +68,7 @@ def test_rotation_is_due_after_twelve_hours() -> None:
 
 def test_overdue_rotation_advances_by_one_key() -> None:
     """After a week without a leader, nodes with the old key ring must still be compatible."""
-    made = stage()
+    made = make_harness()
     before = ring(made.state)
     made.advance(7 * 24 * 3600)
     assert ring(made.state).keys[:2] == before.keys[1:]
@@ -78,7 +78,7 @@ def test_overdue_rotation_advances_by_one_key() -> None:
 
 def test_key_numbers_and_secrets_are_never_reused() -> None:
     """This holds even if the last encrypted network is removed and another is created."""
-    made = stage()
+    made = make_harness()
     seen = set(ring(made.state).keys)
     for day in range(1, 20):
         if day % 3 == 0:
@@ -94,7 +94,7 @@ def test_key_numbers_and_secrets_are_never_reused() -> None:
 
 def test_state_does_not_reveal_earlier_keys() -> None:
     """Each rotation replaces the seed with a one-way function of the old seed."""
-    made = stage()
+    made = make_harness()
     first = ring(made.state)
     for _ in range(4):
         made.advance(13 * 3600)
@@ -121,7 +121,7 @@ def test_rings_one_rotation_apart_are_compatible(pauses: list[int]) -> None:
 
 
 def test_cluster_without_seed_gets_no_keys() -> None:
-    made = stage()
+    made = make_harness()
     made.put(Put(replace(made.state.cluster, network_keys=KeyRing())))
     assert key_rotation.plan(made.now, made.state) == key_rotation.Plan()
 
@@ -130,7 +130,7 @@ def test_cluster_without_seed_gets_no_keys() -> None:
 
 
 def test_only_nodes_on_an_encrypted_network_get_keys() -> None:
-    made = stage("w1", "w2")
+    made = make_harness("w1", "w2")
     for name in ("plain", "sealed"):
         made.create(spec(name, 1, template={
             "Networks": [{"Target": f"network-{name}"}],
@@ -148,7 +148,7 @@ def test_only_nodes_on_an_encrypted_network_get_keys() -> None:
 
 
 def test_rotation_reaches_the_nodes() -> None:
-    made = stage("w1")
+    made = make_harness("w1")
     made.create(spec("web", 1, template={"Networks": [{"Target": "network-sealed"}]}))
     known, told = TableCache(lambda: made.state), NetworkSync()
     first = run_to_completion(told.next_update(known, "node-w1", 1, full=True))
@@ -162,7 +162,7 @@ def test_rotation_reaches_the_nodes() -> None:
 
 
 def test_keys_are_not_in_the_api_or_on_the_agents_disk() -> None:
-    made = stage("w1")
+    made = make_harness("w1")
     found = ring(made.state)
     authority = CertificateAuthority.create(made.now)
     cluster = replace(made.state.cluster, root_cert=authority.cert_pem.decode())
@@ -180,7 +180,7 @@ def test_keys_are_not_in_the_api_or_on_the_agents_disk() -> None:
 
 def test_mtu_accounts_for_exact_esp_overhead() -> None:
     """ESP pads to a multiple of four bytes, so the underlay MTU is rounded down."""
-    made = stage("w1")
+    made = make_harness("w1")
     made.create(
         spec("web", 1, template={"Networks": [{"Target": "network-sealed"}, {"Target": "network-plain"}]})
     )

@@ -25,7 +25,7 @@ def web(*ports: dict[str, object], tag: str = "1") -> str:
     return spec("web", 2, template=template, EndpointSpec={"Ports": list(ports)}, **slowly)
 
 
-def reached(cluster: PlanHarness) -> dict[int, dict[str, int]]:
+def backend_ports(cluster: PlanHarness) -> dict[int, dict[str, int]]:
     """Return node w1's backends as {published port: {address: target port}}."""
     table = tables.build_table(cluster.state, cluster.state.ingress_network())
     made = local_tables.desired_mesh(table, "node-w1")
@@ -49,14 +49,14 @@ def test_target_port_update_keeps_old_tasks_reachable():
     key = cluster.create(web(raw(80, 8080)))
     cluster.run_agents()
     before = addresses(cluster, key)
-    assert reached(cluster) == {80: before}
+    assert backend_ports(cluster) == {80: before}
     assert set(before.values()) == {8080}
     cluster.update(key, web(raw(80, 9090), raw(443, 9443)))
     mixed = 0
     for _ in range(40):
         now = addresses(cluster, key)
         assert now, "one of two is always there"
-        assert reached(cluster) == {
+        assert backend_ports(cluster) == {
             80: now,
             443: {address: 9443 for address, target in now.items() if target == 9090},
         }

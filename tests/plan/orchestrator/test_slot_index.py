@@ -39,12 +39,12 @@ def tasks(draw, number=0):
     )  # fmt: skip
 
 
-STORIES = st.lists(st.one_of(
+CHANGE_SEQUENCES = st.lists(st.one_of(
     st.builds(Put, tasks()), st.builds(lambda number: Delete("task", f"t{number:02}"), st.integers(0, 19)),
 ), max_size=60)  # fmt: skip
 
 
-def told(story):
+def replay(story):
     """Produce the cluster state after each change, with the affected tasks before and after."""
     service = Service(id="s", name="web", spec=spec("web", 3, image="app:1"), spec_version=0)
     state = ClusterState().with_changes(
@@ -56,13 +56,13 @@ def told(story):
         yield state, (before.tasks.get(change.key[1]), state.tasks.get(change.key[1]))
 
 
-def anew(state, usable):
+def rebuild_index(state, usable):
     slot_index = SlotIndex(usable)
     slot_index.apply([(None, task) for task in state.tasks])
     return slot_index
 
 
-def kept(slot_index):
+def index_contents(slot_index):
     return {
         name: getattr(slot_index, name)
         for name in ("slots", "filled", "vacant", "broken", "preparing", "unwanted", "failed", "versions")
@@ -70,14 +70,14 @@ def kept(slot_index):
 
 
 @settings(max_examples=200, deadline=None)
-@given(STORIES, st.sets(st.sampled_from(NODES)), st.integers(0, 60))
+@given(CHANGE_SEQUENCES, st.sets(st.sampled_from(NODES)), st.integers(0, 60))
 def test_incremental_index_equals_rebuilt_index(story, usable, begin):
     slot_index, survey = SlotIndex(usable), UpdateIndex()
-    for number, (state, pair) in enumerate(told(story)):
+    for number, (state, pair) in enumerate(replay(story)):
         places = slot_index.apply([pair])
         assert set(places) == {task.slot for task in pair if task is not None}
-        fresh = anew(state, usable)
-        assert kept(slot_index) == kept(fresh)
+        fresh = rebuild_index(state, usable)
+        assert index_contents(slot_index) == index_contents(fresh)
         service = state.services["s"]
         assert [slot for _, slot in sorted(slot_index.slots.items()) if slot.tasks] == service_slots(
             state, service
@@ -97,10 +97,10 @@ def test_incremental_index_equals_rebuilt_index(story, usable, begin):
 
 
 @settings(max_examples=200, deadline=None)
-@given(STORIES, st.integers(0, 6))
+@given(CHANGE_SEQUENCES, st.integers(0, 6))
 def test_slots_are_removed_in_swarm_order(story, count):
     slot_index = SlotIndex(set(NODES))
-    for _, pair in told(story):
+    for _, pair in replay(story):
         slot_index.apply([pair])
     # Reference ranking: count the healthier replicas on each slot's node.
     slots = [slot_index.slots[place] for place in slot_index.filled]
@@ -120,10 +120,10 @@ def test_slots_are_removed_in_swarm_order(story, count):
 
 
 @settings(max_examples=100, deadline=None)
-@given(STORIES)
+@given(CHANGE_SEQUENCES)
 def test_pending_tasks_are_the_unassigned_ones(story):
     waiting = PendingTasks(NetworkSummary())
-    for state, pair in told(story):
+    for state, pair in replay(story):
         waiting.apply([pair])
         fresh = PendingTasks(NetworkSummary(), state.unassigned_tasks())
         assert {group: crowd.tasks for group, crowd in waiting.task_groups.items()} == {

@@ -31,7 +31,7 @@ def images(stage, key, state=TaskState.RUNNING):
     )  # fmt: skip
 
 
-def renewed(stage, key):
+def updated_slots(stage, key):
     """Return the slots that have a task with the current spec."""
     version = stage.state.services[key].spec_version
     return {task.slot for task in stage.live(key) if task.spec_version == version}
@@ -49,7 +49,7 @@ def step(stage, key):
 def test_parallelism(parallelism, first):
     stage, key, text = updating(Parallelism=parallelism)
     stage.update(key, text)
-    assert len(renewed(stage, key)) == first
+    assert len(updated_slots(stage, key)) == first
     least = 4
     while images(stage, key) != ["app:2"] * 4:
         least = min(least, len(stage.running(key)))
@@ -183,7 +183,7 @@ def test_rollback_has_its_own_messages_and_config():
         update=UpdateStatus(state="rollback_started", started_at=stage.now, message="manually requested rollback"),
     )))  # fmt: skip
     stage.plan()
-    assert len(renewed(stage, key)) == 1
+    assert len(updated_slots(stage, key)) == 1
     stage.run_agents()
     assert images(stage, key) == ["app:1"] * 3
     stage.advance(5)
@@ -270,7 +270,7 @@ def test_attempt_from_earlier_update_is_ignored():
     present = with_state(present, stage.now, TaskState.STARTING, "starting")
     stage.put(*map(Put, (service, ended, tried, present)))
     stage.advance(2)
-    assert renewed(stage, key) == {1}
+    assert updated_slots(stage, key) == {1}
     stage.run_agents()
     assert images(stage, key) == ["app:2"] * 2
 
@@ -388,7 +388,7 @@ def test_reused_version_is_paced_by_its_new_tasks():
     rolled_back(stage, key)
     stage.report(between, TaskState.SHUTDOWN)
     stage.report(first, TaskState.SHUTDOWN)
-    assert renewed(stage, key) == {first.slot}
+    assert updated_slots(stage, key) == {first.slot}
     stage.run_agents()
     assert images(stage, key) == ["app:2"] * 3
 
@@ -495,7 +495,7 @@ def test_update_retains_each_slots_completion_time():
                 stage.report(task, TaskState.FAILED, "task: non-zero exit (1)")
         stage.advance(1)
     status = stage.state.services[key].update
-    assert (status.state, renewed(stage, key)) == ("completed", {1, 2, 3, 4}), status.message
+    assert (status.state, updated_slots(stage, key)) == ("completed", {1, 2, 3, 4}), status.message
 
 
 def test_failure_action_rollback():
@@ -551,7 +551,7 @@ def test_scale_up_tasks_are_outside_the_update():
     stage.update(key, spec("web", 4, image="app:2", UpdateConfig={"Parallelism": 1}))
     fresh = [task for task in stage.live(key) if task.slot in (3, 4)]
     assert [task.view.container.image for task in fresh] == ["app:2", "app:2"]
-    assert len(renewed(stage, key) & {1, 2}) == 1
+    assert len(updated_slots(stage, key) & {1, 2}) == 1
     stage.run_agents()
     assert images(stage, key) == ["app:2"] * 4
 

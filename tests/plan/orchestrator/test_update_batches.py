@@ -48,7 +48,7 @@ def test_large_failing_update_is_rolled_back(order: str) -> None:
     assert stage.state.services[key].update.state == "rollback_completed"
 
 
-def waiting_for_a_leader(replicas: int, most: int) -> tuple[PlanHarness, str]:
+def unplanned_update(replicas: int, most: int) -> tuple[PlanHarness, str]:
     """Return a service that was just updated and has not been planned yet."""
     stage = PlanHarness(make_node("w1"), planner=Planner(most).plan)
     key = stage.create(spec("web", replicas, UpdateConfig={"Parallelism": 0}))
@@ -61,7 +61,7 @@ def waiting_for_a_leader(replicas: int, most: int) -> tuple[PlanHarness, str]:
 
 def test_update_status_precedes_first_new_task() -> None:
     """This holds for every prefix of the plan."""
-    stage, key = waiting_for_a_leader(12, 1000)
+    stage, key = unplanned_update(12, 1000)
     first = Planner().plan(stage.now, stage.state).changes[0]
     assert first.key == ("service", key)
     assert first.item.update.state == "updating"
@@ -69,7 +69,7 @@ def test_update_status_precedes_first_new_task() -> None:
 
 def test_no_more_slots_are_updated_than_can_be_committed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader must not create tasks for all slots for each Raft log entry and discard most of them."""
-    stage, key = waiting_for_a_leader(100, 10)
+    stage, key = unplanned_update(100, 10)
     made: list[object] = []
     original = update.new_task
     monkeypatch.setattr(

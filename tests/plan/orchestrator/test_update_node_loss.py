@@ -17,7 +17,7 @@ def images(stage: PlanHarness, key: str) -> list[str]:
     return sorted(task.view.container.image for task in stage.running(key))
 
 
-def go_on(stage: PlanHarness, seconds: int) -> None:
+def run_for(stage: PlanHarness, seconds: int) -> None:
     for _ in range(seconds):
         stage.advance(1)
         stage.run_agents()
@@ -38,11 +38,11 @@ def test_update_proceeds_after_node_loss(lost: str, loss: dict, history: int) ->
     stage.run_agents()
     stage.set_node(lost, **loss)
     stage.run_agents()
-    go_on(stage, 60)
+    run_for(stage, 60)
     assert images(stage, key) == ["app:2"] * 3
     stage.set_node(lost, state=NodeState.READY, availability="active")
     stage.run_agents()
-    go_on(stage, 20)
+    run_for(stage, 20)
     assert images(stage, key) == ["app:2"] * 4
     assert stage.state.services[key].update.state == "completed"
 
@@ -58,7 +58,7 @@ def test_update_proceeds_when_a_node_no_longer_fits() -> None:
     old = next(task for task in stage.running(key) if task.view.container.image == "app:1")
     stage.set_node(old.node_id.removeprefix("node-"), labels={})
     stage.run_agents()
-    go_on(stage, 60)
+    run_for(stage, 60)
     assert images(stage, key) == ["app:2"] * 3
 
 
@@ -73,7 +73,7 @@ def test_released_capacity_goes_to_the_same_slot() -> None:
     old = [task for task in stage.running(key) if task.view.container.image == "app:1"]
     stage.set_node(old[-1].node_id.removeprefix("node-"), state=NodeState.DOWN)
     for _ in range(60):
-        go_on(stage, 1)
+        run_for(stage, 1)
         assert len(stage.running(key)) == 4
     assert images(stage, key) == ["app:2"] * 4
 
@@ -88,7 +88,7 @@ def test_unschedulable_version_takes_down_only_one_slot() -> None:
     stage.run_agents()
     assert len(stage.running(key)) == 7
     stage.set_node("w1", state=NodeState.DOWN)
-    go_on(stage, 60)
+    run_for(stage, 60)
     assert len(stage.running(key)) >= 5
 
 
@@ -126,7 +126,7 @@ def test_lost_task_without_restart_does_not_block_update(loss: dict) -> None:
     [new] = [task for task in stage.live(key) if task.replaces]
     stage.set_node(new.node_id.removeprefix("node-"), **loss)
     stage.run_agents()
-    go_on(stage, 20)
+    run_for(stage, 20)
     assert set(images(stage, key)) == {"app:2"}
     assert stage.state.services[key].update.state == "completed"
 
@@ -144,6 +144,6 @@ def test_task_that_ran_before_node_removal_decides_the_outcome() -> None:
     stage.remove_node(new.node_id.removeprefix("node-"))
     stage.run_agents()
     stage.report(stage.running(key)[0], TaskState.FAILED)
-    go_on(stage, 40)
+    run_for(stage, 40)
     assert images(stage, key) == ["app:2"]
     assert stage.state.services[key].update.state == "completed"

@@ -18,7 +18,7 @@ from swarmpy.plan.scheduler.placement import REASON_UPDATE_INTERVAL
 from swarmpy.state.changes import Change, Put
 from tests.plan.harness import PlanHarness, make_node, spec
 
-MOST = 10
+CHANGE_LIMIT = 10
 NODES = ("a", "b")
 SHAPES = {
     "services of one task": lambda tasks: [1] * tasks,
@@ -38,9 +38,9 @@ def calls(stage: PlanHarness, *changes: Change) -> int:
     return sum(getstat.callcount for getstat in profile.getstats())
 
 
-def story(shape: str, tasks: int) -> dict[str, int]:
+def measure_backlog(shape: str, tasks: int) -> dict[str, int]:
     """Create unschedulable tasks, change their pending reason, then add capacity."""
-    stage = PlanHarness(planner=reconcile.Planner(MOST).plan)
+    stage = PlanHarness(planner=reconcile.Planner(CHANGE_LIMIT).plan)
     stage.put(*(Put(make_node(name, memory=1)) for name in NODES))
     template = {"Resources": {"Reservations": {"MemoryBytes": 2}}}
     made = calls(stage, *(
@@ -59,12 +59,12 @@ def story(shape: str, tasks: int) -> dict[str, int]:
 @pytest.mark.parametrize("shape", SHAPES)
 def test_cost_is_linear_in_pending_tasks(shape: str) -> None:
     """Scheduling all tasks in each plan to commit only the first few would take quadratic time."""
-    few, many = story(shape, 200), story(shape, 800)
+    few, many = measure_backlog(shape, 200), measure_backlog(shape, 800)
     ratios = {what: round(many[what] / few[what], 1) for what in few}
     assert max(ratios.values()) < 4.5, ratios
 
 
-def beside_a_full_network(tasks: int) -> tuple[int, int]:
+def measure_with_full_network(tasks: int) -> tuple[int, int]:
     """Return the cost of a status report, and of a task releasing its address to another."""
     stage = PlanHarness(make_node("a"), planner=reconcile.Planner().plan)
     network = stage.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/29"}]})
@@ -81,5 +81,5 @@ def beside_a_full_network(tasks: int) -> tuple[int, int]:
 
 def test_tasks_waiting_for_addresses_do_not_slow_other_changes() -> None:
     """A service scaled far beyond its network's capacity must not slow down every write."""
-    few, many = beside_a_full_network(50), beside_a_full_network(800)
+    few, many = measure_with_full_network(50), measure_with_full_network(800)
     assert max(more / less for less, more in zip(few, many, strict=True)) < 1.2, (few, many)

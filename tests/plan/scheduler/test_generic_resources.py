@@ -26,18 +26,18 @@ ENGINE = [
 """Resources as an Engine reports them, with one duplicate name."""
 
 
-def asking(name, replicas=1, **kinds):
+def reserving_spec(name, replicas=1, **kinds):
     asked = [{"DiscreteResourceSpec": {"Kind": kind, "Value": value}} for kind, value in kinds.items()]
     return spec(name, replicas, template={"Resources": {"Reservations": {"GenericResources": asked}}})
 
 
-def stage_of_one():
+def single_node_harness():
     return PlanHarness(make_node("a", generic=describe_node({"GenericResources": ENGINE}).generic))
 
 
 def test_named_resources_are_exclusive_until_task_terminates():
-    stage = stage_of_one()
-    web, db = stage.create(asking("web", gpu=2)), stage.create(asking("db", 2, gpu=1))
+    stage = single_node_harness()
+    web, db = stage.create(reserving_spec("web", gpu=2)), stage.create(reserving_spec("db", 2, gpu=1))
     stage.run_agents()
     assert [task.generic for task in stage.live(web)] == [(Resource("gpu", names=("UUID1", "UUID2")),)]
     assert [task.generic for task in stage.live(db)] == [(Resource("gpu", names=("UUID3",)),), ()]
@@ -49,19 +49,19 @@ def test_named_resources_are_exclusive_until_task_terminates():
 
 
 def test_committed_assignment_overrides_assumed_one():
-    stage, planner = stage_of_one(), reconcile.Planner()
+    stage, planner = single_node_harness(), reconcile.Planner()
     stage.planner = lambda now, state: EMPTY_PLAN
-    stage.create(asking("web", gpu=1))
+    stage.create(reserving_spec("web", gpu=1))
     [mine] = planner.plan(stage.now, stage.state).changes
     stage.put(Put(replace(mine.item, generic=(Resource("gpu", names=("UUID2",)),))))
-    stage.create(asking("db", gpu=1))
+    stage.create(reserving_spec("db", gpu=1))
     [change] = planner.plan(stage.now, stage.state).changes
     assert change.item.generic == (Resource("gpu", names=("UUID1",)),)
 
 
 def test_container_receives_its_assigned_resources():
-    stage = stage_of_one()
-    [task] = stage.live(stage.create(asking("web", gpu=2, ssd=3)))
+    stage = single_node_harness()
+    [task] = stage.live(stage.create(reserving_spec("web", gpu=2, ssd=3)))
     body, _ = create_body(
         build_assignment(task, None, ClusterState()), NodeContext("a", "a", "linux", "x86_64"), "cluster", {}
     )

@@ -253,7 +253,7 @@ def test_spread_cost_is_independent_of_label_count(monkeypatch):
 # ---------------------------------------------------------------- reference scheduler
 
 
-def naive(now, state):
+def reference_schedule(now, state):
     """Schedule each pending task separately, re-evaluating every node each time."""
     tasks = [task for task in state.unassigned_tasks() if task.desired <= TaskState.COMPLETE]
     ages = {}
@@ -340,7 +340,7 @@ def best_of(fitting, need, depth, counts, key):
 
 
 @st.composite
-def crowds(draw):
+def scenarios(draw):
     nodes = [
         make_node(f"n{place}", cpus=draw(st.integers(1, 4)), labels=draw(st.sampled_from(
             [{}, {"zone": "a"}, {"zone": "b"}, {"zone": "a", "rack": "1"}, {"zone": "b", "rack": "2"}])))
@@ -362,7 +362,7 @@ def crowds(draw):
     return nodes, services, failing
 
 
-def unstamped(state, tasks):
+def with_raw_tasks(state, tasks):
     """Return `state` with `tasks` added unmodified."""
     after = state.with_changes([Put(task) for task in tasks])
     unplaced = {"": {task.id: task for task in (*after.unassigned_tasks(), *tasks)}}
@@ -370,7 +370,7 @@ def unstamped(state, tasks):
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
-@given(crowds())
+@given(scenarios())
 def test_placement_matches_reference_scheduler(crowd):
     nodes, services, failing = crowd
 
@@ -378,13 +378,13 @@ def test_placement_matches_reference_scheduler(crowd):
         waiting = [task for crowd in node_set.pending.task_groups.values() for task in crowd.tasks.values()]
         decided = yield from placement.plan_steps(now, state, node_set, most)
         # Tasks created by the same plan are not in any cluster state yet.
-        state = unstamped(state, [task for task in waiting if task.id not in state.tasks])
+        state = with_raw_tasks(state, [task for task in waiting if task.id not in state.tasks])
         assert decided == placement.plan(now, state)
         found = {
             change.item.id: change.item.node_id for change in decided.changes
             if change.item.status.state == TaskState.ASSIGNED
         }  # fmt: skip
-        assert found == naive(now, state)
+        assert found == reference_schedule(now, state)
         return decided
 
     stage = PlanHarness(*nodes, history=20)

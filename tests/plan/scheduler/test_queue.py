@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 
 from swarmpy.plan.scheduler.queue import PriorityQueue
 
-MOVES = st.tuples(
+OPERATIONS = st.tuples(
     st.sampled_from(["put", "add", "discard", "serve"]), st.sampled_from("abcde"), st.integers(0, 3)
 )
 
 
-@given(st.lists(MOVES, max_size=60))
+@given(st.lists(OPERATIONS, max_size=60))
 def test_queue_matches_a_sorted_set(story):
     turns, naive = dict.fromkeys("abcde", 0), set()
     line = PriorityQueue(turns.__getitem__)

@@ -42,7 +42,7 @@ def test_search_agrees_with_brute_force() -> None:
     for _ in range(400):
         ops = [random_op(rng, number) for number in range(rng.randint(1, 5))]
         verdict = is_linearizable(ops)
-        assert verdict == brute(ops)
+        assert verdict == brute_force(ops)
         verdicts.append(verdict)
     assert True in verdicts
     assert False in verdicts
@@ -59,7 +59,7 @@ def random_op(rng: random.Random, number: int) -> Op:
     return op
 
 
-def brute(ops: list[Op]) -> bool:
+def brute_force(ops: list[Op]) -> bool:
     for order in itertools.permutations(ops):
         if any(
             late.ended_at < early.started_at
@@ -87,20 +87,20 @@ def test_indexed_check_agrees_with_search() -> None:
     rng = random.Random(11)
     caught = 0
     for _ in range(3000):
-        ops, states = honest(rng)
-        assert (judged(ops, states), is_linearizable(ops)) == (None, True)
-        spoil(rng.choice([op for op in ops if op.ok] or ops), ops, rng)
+        ops, states = correct_history(rng)
+        assert (check_by_index(ops, states), is_linearizable(ops)) == (None, True)
+        corrupt_op(rng.choice([op for op in ops if op.ok] or ops), ops, rng)
         if not is_linearizable(ops):
             caught += 1
-            assert judged(ops, states) is not None, "\n".join(map(str, ops))
+            assert check_by_index(ops, states) is not None, "\n".join(map(str, ops))
     assert caught > 500
 
 
-def judged(ops: list[Op], states: StatesByIndex) -> str | None:
+def check_by_index(ops: list[Op], states: StatesByIndex) -> str | None:
     return check_indexed(ops, states) or check_effects(ops, states)
 
 
-def honest(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
+def correct_history(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
     """Return a linearizable history of one register, in which some writes get no response."""
     value, index, ops, states = None, 0, [], {0: dict[str, Any]()}
     for number in range(rng.randint(2, 6)):
@@ -123,7 +123,7 @@ def honest(rng: random.Random) -> tuple[list[Op], dict[int, dict[str, Any]]]:
     return ops, states
 
 
-def spoil(op: Op, ops: list[Op], rng: random.Random) -> None:
+def corrupt_op(op: Op, ops: list[Op], rng: random.Random) -> None:
     # The indexed check ignores reads of an unanswered write that has not started, which cannot happen.
     moved = ("early", "late") if all(op.ok for op in ops) else ()
     match rng.choice(("value", "took", "refused", *moved)):

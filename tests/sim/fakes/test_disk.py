@@ -10,14 +10,14 @@ from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop
 
 
-def many(number: int = 200) -> list[tuple[SimStorage, SimDisk]]:
+def make_disks(number: int = 200) -> list[tuple[SimStorage, SimDisk]]:
     storages = [SimStorage(f"seed {place}") for place in range(number)]
     return [(storage, SimDisk(storage)) for storage in storages]
 
 
 def test_synced_bytes_survive_and_unsynced_may_be_torn() -> None:
     seen = set()
-    for storage, disk in many():
+    for storage, disk in make_disks():
         disk.append("log", b"first")
         disk.sync("log")
         disk.sync_dir("")
@@ -32,7 +32,7 @@ def test_synced_bytes_survive_and_unsynced_may_be_torn() -> None:
 
 def test_names_need_directory_sync() -> None:
     outcomes = set()
-    for storage, disk in many():
+    for storage, disk in make_disks():
         disk.mkdir("a/b")
         disk.append("a/b/file", b"x")
         disk.sync("a/b/file")
@@ -40,7 +40,7 @@ def test_names_need_directory_sync() -> None:
         outcomes.add(disk.exists("a/b/file"))
         assert disk.exists("a/b")
     assert outcomes == {True, False}
-    for storage, disk in many():
+    for storage, disk in make_disks():
         disk.mkdir("a")
         disk.append("a/file", b"x")
         disk.sync("a/file")

@@ -16,13 +16,13 @@ from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 
-def play(scenario: Callable[[SimLoop, Dockerd, SimEngine], Coroutine[Any, Any, Any]]) -> Any:
+def run_scenario(scenario: Callable[[SimLoop, Dockerd, SimEngine], Coroutine[Any, Any, Any]]) -> Any:
     loop = SimLoop()
     daemon = Dockerd(loop, "w1", "seed", SimClock(loop.time), Trace(loop.time))
     return loop.run(scenario(loop, daemon, SimEngine(daemon)))
 
 
-async def make(engine: SimEngine, image: str, name: str = "c", **config: Any) -> str:
+async def run_container(engine: SimEngine, image: str, name: str = "c", **config: Any) -> str:
     await engine.pull(image)
     key = await engine.create(name, {"Image": image, "Labels": {"k": "v"}, **config})
     await engine.start(key)
@@ -33,7 +33,7 @@ def test_container_lifecycle() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         with pytest.raises(EngineError, match="No such image"):
             await engine.create("c", {"Image": "web"})
-        key = await make(engine, "web:1")
+        key = await run_container(engine, "web:1")
         assert [seen.id for seen in await engine.containers(["k=v"])] == [key]
         assert await engine.containers(["k=other"]) == []
         assert (await engine.inspect(key)).state == "running"
@@ -47,45 +47,45 @@ def test_container_lifecycle() -> None:
             await engine.inspect(key)
         assert missing.value.missing
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_image_determines_behavior() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         with pytest.raises(EngineError, match="pull access denied"):
             await engine.pull("missing:1")
-        crash = await make(engine, "crash", "one")
-        job = await make(engine, "registry:5000/job:2", "two")
-        probed = await make(engine, "web", "three", Healthcheck={"Test": ["CMD", "true"]})
+        crash = await run_container(engine, "crash", "one")
+        job = await run_container(engine, "registry:5000/job:2", "two")
+        probed = await run_container(engine, "web", "three", Healthcheck={"Test": ["CMD", "true"]})
         assert (await engine.inspect(probed)).health == "starting"
         await asyncio.sleep(5)
         assert (await engine.inspect(crash)).exit_code == 1
         assert (await engine.inspect(job)).state == "exited"
         assert (await engine.inspect(probed)).health == "healthy"
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_kill_after_grace_period() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
-        key = await make(engine, "stubborn")
+        key = await run_container(engine, "stubborn")
         before = loop.time()
         await engine.stop(key, 1)
         assert loop.time() - before < 1.1
         assert (await engine.inspect(key)).exit_code == 137
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_host_port_conflict() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> None:
         ports = {"PortBindings": {"80/tcp": [{"HostPort": "8080"}]}}
-        key = await make(engine, "web", "one", HostConfig=ports)
+        key = await run_container(engine, "web", "one", HostConfig=ports)
         assert (await engine.inspect(key)).ports == (("tcp", 80, 8080),)
         with pytest.raises(EngineError, match="already allocated"):
-            await make(engine, "web", "two", HostConfig=ports)
+            await run_container(engine, "web", "two", HostConfig=ports)
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_events_and_crash_with_live_restore() -> None:
@@ -101,7 +101,7 @@ def test_events_and_crash_with_live_restore() -> None:
 
         watching = asyncio.create_task(watch())
         await asyncio.sleep(0)
-        key = await make(engine, "web")
+        key = await run_container(engine, "web")
         daemon.crash()
         await watching
         with pytest.raises(EngineUnavailableError):
@@ -116,7 +116,7 @@ def test_events_and_crash_with_live_restore() -> None:
         assert (await engine.inspect(key)).state == "exited"
         return seen
 
-    assert play(scenario) == ["create", "start", "gone"]
+    assert run_scenario(scenario) == ["create", "start", "gone"]
 
 
 def test_request_completes_after_client_dies() -> None:
@@ -133,7 +133,7 @@ def test_request_completes_after_client_dies() -> None:
         await asyncio.sleep(1)
         assert len(daemon.containers) == 1
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_hung_engine_responds_after_recovery() -> None:
@@ -147,12 +147,12 @@ def test_hung_engine_responds_after_recovery() -> None:
         daemon.unhang()
         assert (await task)["Version"]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_logs_follow_until_exit() -> None:
     async def scenario(loop: SimLoop, daemon: Dockerd, engine: SimEngine) -> list[bytes]:
-        key = await make(engine, "job")
+        key = await run_container(engine, "job")
         return [frame.data async for frame in engine.logs(key, LogQuery(follow=True))]
 
-    assert play(scenario) == [b"hello from c\n"]
+    assert run_scenario(scenario) == [b"hello from c\n"]

@@ -28,7 +28,7 @@ from swarmpy.sim.runtime.trace import Trace
 LINK = Link("n1", 4096, 1450, "192.0.2.1", gateways=("10.0.1.1/24",))
 
 
-class Stand:
+class Harness:
     """An Engine, a kernel and a minimal endpoint handler."""
 
     def __init__(self) -> None:
@@ -85,7 +85,7 @@ class Stand:
         """The sandbox of each veth peer, or "" for the host."""
         return [port.sandbox for port in self.kernel.stack._ports()]
 
-    def run(self, scenario: Callable[[Stand, str], Coroutine[Any, Any, None]]) -> None:
+    def run(self, scenario: Callable[[Harness, str], Coroutine[Any, Any, None]]) -> None:
         async def main() -> None:
             await scenario(self, await self.container())
 
@@ -95,7 +95,7 @@ class Stand:
 
 
 def test_container_is_connected_before_start_and_released_on_exit() -> None:
-    async def scenario(stand: Stand, key: str) -> None:
+    async def scenario(stand: Harness, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
         assert await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
         assert stand.daemon.find(key).state == "created"
@@ -107,11 +107,11 @@ def test_container_is_connected_before_start_and_released_on_exit() -> None:
         assert "leave" in stand.seen
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 
-    Stand().run(scenario)
+    Harness().run(scenario)
 
 
 def test_driver_error_fails_start_without_leaks() -> None:
-    async def scenario(stand: Stand, key: str) -> None:
+    async def scenario(stand: Harness, key: str) -> None:
         stand.refuses = "out of kernel memory"
         with pytest.raises(EngineError, match="out of kernel memory"):
             await stand.engine.start(key)
@@ -119,11 +119,11 @@ def test_driver_error_fails_start_without_leaks() -> None:
         assert stand.daemon.find(key).state == "created"
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 
-    Stand().run(scenario)
+    Harness().run(scenario)
 
 
 def test_unavailable_driver_fails_start_and_leaks_links_on_exit() -> None:
-    async def scenario(stand: Stand, key: str) -> None:
+    async def scenario(stand: Harness, key: str) -> None:
         await stand.engine.start(key)
         stand.die()
         await stand.engine.stop(key, 1.0)
@@ -135,11 +135,11 @@ def test_unavailable_driver_fails_start_and_leaks_links_on_exit() -> None:
             await stand.engine.start(key)
         assert 14.0 < stand.loop.time() - started < 17.0
 
-    Stand().run(scenario)
+    Harness().run(scenario)
 
 
 def test_engine_crash_during_start_is_cleaned_up_on_restart() -> None:
-    async def scenario(stand: Stand, key: str) -> None:
+    async def scenario(stand: Harness, key: str) -> None:
         starting = asyncio.ensure_future(stand.engine.start(key))
         await stand.ports.sandboxes.wait_for(stand.daemon.find(key).sandbox_of(1), timeout=5.0)
         stand.daemon.crash()
@@ -151,11 +151,11 @@ def test_engine_crash_during_start_is_cleaned_up_on_restart() -> None:
         await asyncio.sleep(1.0)
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 
-    Stand().run(scenario)
+    Harness().run(scenario)
 
 
 def test_engine_crash_with_live_restore_keeps_links() -> None:
-    async def scenario(stand: Stand, key: str) -> None:
+    async def scenario(stand: Harness, key: str) -> None:
         await stand.engine.start(key)
         path = stand.daemon.find(key).sandbox
         stand.daemon.crash()
@@ -168,4 +168,4 @@ def test_engine_crash_with_live_restore_keeps_links() -> None:
         await asyncio.sleep(1.0)
         assert stand.free_ends == list(stand.kernel.namespaces) == []
 
-    Stand().run(scenario)
+    Harness().run(scenario)

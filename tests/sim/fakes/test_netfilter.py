@@ -14,11 +14,11 @@ from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
-WANTED = SandboxTable(
+FULL_TABLE = SandboxTable(
     services=(VirtualService("10.0.0.2", ("10.0.0.3", "10.0.0.4")), VirtualService("10.0.0.5", ())),
     ingress_address="10.1.0.9", returns=(Return(1, "02:00:00:00:00:01", "10.1.0.2"),),
 )  # fmt: skip
-LESS = SandboxTable(services=(VirtualService("10.0.0.2", ("10.0.0.4",)),))
+REDUCED_TABLE = SandboxTable(services=(VirtualService("10.0.0.2", ("10.0.0.4",)),))
 MESH = MeshTable(
     network_id="ingress", addresses=("10.1.0.2",),
     ports=(MeshPort("tcp", 80, 8080, ("10.1.0.9",)), MeshPort("udp", 53, 53, ())),
@@ -26,7 +26,7 @@ MESH = MeshTable(
 )  # fmt: skip
 
 
-def play(scenario: Callable[[SimLoop, Netfilter], Coroutine[Any, Any, Any]]) -> Any:
+def run_scenario(scenario: Callable[[SimLoop, Netfilter], Coroutine[Any, Any, Any]]) -> Any:
     loop = SimLoop()
     return loop.run(scenario(loop, Netfilter(loop, "w1", "seed", Trace(loop.time), "gone".__ne__)))
 
@@ -35,7 +35,7 @@ def test_backend_selection() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
         assert kernel.pick_backend("s", "10.0.0.2") is None
-        await balancer.apply("s", WANTED, None)
+        await balancer.apply("s", FULL_TABLE, None)
         assert Counter(kernel.pick_backend("s", "10.0.0.2") for _ in range(4)) == {
             "10.0.0.3": 2,
             "10.0.0.4": 2,
@@ -44,7 +44,7 @@ def test_backend_selection() -> None:
         assert kernel.pick_backend("s", "10.0.0.6") is None
         assert kernel.pick_backend("other", "10.0.0.2") is None
         assert kernel.return_addresses("s") == {"10.1.0.2"}
-        await balancer.apply("s", LESS, WANTED)
+        await balancer.apply("s", REDUCED_TABLE, FULL_TABLE)
         assert {kernel.pick_backend("s", "10.0.0.2") for _ in range(4)} == {"10.0.0.4"}
         mesh = SimMesh(kernel)
         assert kernel.pick_ingress_backend("tcp", 80) is None
@@ -54,7 +54,7 @@ def test_backend_selection() -> None:
         assert kernel.pick_ingress_backend("udp", 53, "192.0.2.1") == ""
         assert kernel.pick_ingress_backend("tcp", 80, ipv6=True) is None
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_mesh_over_ipv6() -> None:
@@ -77,56 +77,56 @@ def test_mesh_over_ipv6() -> None:
         await SimBalancer(kernel).apply("s", SandboxTable(returns=ways), None)
         assert kernel.return_addresses("s") == {"10.1.0.2", "fd00::2", "10.1.0.3"}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_fingerprints() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer, mesh = SimBalancer(kernel), SimMesh(kernel)
         assert await balancer.observe("s") == await mesh.observe() == ""
-        print_of, of_mesh = await balancer.apply("s", WANTED, None), await mesh.apply(MESH, None)
+        print_of, of_mesh = await balancer.apply("s", FULL_TABLE, None), await mesh.apply(MESH, None)
         assert await balancer.observe("s") == print_of != ""
         assert await mesh.observe() == of_mesh != ""
-        assert await balancer.apply("s", LESS, WANTED) != print_of
-        assert await balancer.apply("s", WANTED, None) == print_of
+        assert await balancer.apply("s", REDUCED_TABLE, FULL_TABLE) != print_of
+        assert await balancer.apply("s", FULL_TABLE, None) == print_of
         kernel.flush("s")
         kernel.flush_mesh()
         assert await balancer.observe("s") == await mesh.observe() == ""
-        await balancer.apply("s", WANTED, WANTED)
+        await balancer.apply("s", FULL_TABLE, FULL_TABLE)
         await balancer.clear("s")
         await mesh.clear()
         assert await balancer.observe("s") == await mesh.observe() == ""
         with pytest.raises(NetworkError, match="cannot open network namespace"):
-            await balancer.apply("gone", WANTED, None)
+            await balancer.apply("gone", FULL_TABLE, None)
         await balancer.clear("gone")
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_full_and_partial_failures() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         balancer = SimBalancer(kernel)
-        print_of = await balancer.apply("s", LESS, None)
+        print_of = await balancer.apply("s", REDUCED_TABLE, None)
         kernel.failure_rate = 1.0
         with pytest.raises(NetworkError, match="Cannot allocate memory"):
-            await balancer.apply("s", WANTED, LESS)
+            await balancer.apply("s", FULL_TABLE, REDUCED_TABLE)
         assert await balancer.observe("s") == print_of
         kernel.failure_rate, kernel.partial_failure_rate = 0.0, 1.0
         with pytest.raises(NetworkError, match="timed out"):
-            await balancer.apply("s", WANTED, LESS)
+            await balancer.apply("s", FULL_TABLE, REDUCED_TABLE)
         assert await balancer.observe("s") == ""
         assert kernel.pick_backend("s", "10.0.0.5") == ""
         kernel.heal()
-        assert await balancer.apply("s", WANTED, LESS) == await balancer.observe("s")
+        assert await balancer.apply("s", FULL_TABLE, REDUCED_TABLE) == await balancer.observe("s")
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_pending_change_completes_after_agent_dies() -> None:
     async def scenario(loop: SimLoop, kernel: Netfilter) -> None:
         agent = Process("w1")
         kernel.hang()
-        loop.spawn(agent, SimBalancer(kernel).apply("s", LESS, None))
+        loop.spawn(agent, SimBalancer(kernel).apply("s", REDUCED_TABLE, None))
         await asyncio.sleep(1)
         assert kernel.pick_backend("s", "10.0.0.2") is None
         loop.kill(agent)
@@ -137,4 +137,4 @@ def test_pending_change_completes_after_agent_dies() -> None:
         kernel.power_cut()
         assert await SimBalancer(kernel).observe("s") == ""
 
-    play(scenario)
+    run_scenario(scenario)

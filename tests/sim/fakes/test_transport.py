@@ -16,7 +16,7 @@ from swarmpy.sim.runtime.network import LinkConditions, SimNet
 from swarmpy.sim.runtime.trace import Trace
 
 
-class Two:
+class TransportPair:
     """Two managers: `a` is the server and `b` the client."""
 
     def __init__(self, seed: str = "s") -> None:
@@ -40,7 +40,7 @@ async def echo(peer: Peer, body: Body) -> Body:
 
 
 def test_call_and_errors() -> None:
-    two = Two()
+    two = TransportPair()
 
     async def missing(peer: Peer, body: Body) -> Body:
         raise NotFound("no such thing")
@@ -68,7 +68,7 @@ def test_call_and_errors() -> None:
 
 
 def test_calls_time_out_until_partition_heals() -> None:
-    two = Two()
+    two = TransportPair()
     two.a.on_call("ping", echo)
 
     async def scenario() -> None:
@@ -84,7 +84,7 @@ def test_calls_time_out_until_partition_heals() -> None:
 
 
 def test_channels_keep_order_under_loss() -> None:
-    two = Two()
+    two = TransportPair()
     got: list[int] = []
 
     async def serve(channel: Channel, hello: Body) -> None:
@@ -107,7 +107,7 @@ def test_channels_keep_order_under_loss() -> None:
 
 
 def test_slow_reader_blocks_sender() -> None:
-    two = Two()
+    two = TransportPair()
     sent: list[int] = []
 
     async def serve(channel: Channel, hello: Body) -> None:
@@ -132,7 +132,7 @@ def test_slow_reader_blocks_sender() -> None:
 
 
 def test_handler_can_reject_channel() -> None:
-    two = Two()
+    two = TransportPair()
 
     async def serve(channel: Channel, hello: Body) -> None:
         raise RemoteError("Unavailable", "not the leader")
@@ -147,7 +147,7 @@ def test_handler_can_reject_channel() -> None:
 
 
 def test_process_death_aborts_channels_and_calls() -> None:
-    two = Two()
+    two = TransportPair()
 
     async def serve(channel: Channel, hello: Body) -> None:
         await channel.recv()
@@ -179,7 +179,7 @@ def test_process_death_aborts_channels_and_calls() -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_long_partition_delivers_or_aborts(seed: int) -> None:
-    two = Two(f"seed {seed}")
+    two = TransportPair(f"seed {seed}")
     ends: list[str] = []
 
     async def serve(channel: Channel, hello: Body) -> None:
@@ -204,7 +204,7 @@ def test_long_partition_delivers_or_aborts(seed: int) -> None:
 
 
 def test_duplicated_call_runs_twice() -> None:
-    two = Two()
+    two = TransportPair()
     ran: list[int] = []
 
     async def count(peer: Peer, body: Body) -> Body:
@@ -223,7 +223,7 @@ def test_duplicated_call_runs_twice() -> None:
 
 
 def test_revocation_closes_and_rejects_channels() -> None:
-    two = Two()
+    two = TransportPair()
 
     async def serve(channel: Channel, hello: Body) -> None:
         await channel.send({})

@@ -15,16 +15,16 @@ from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import is_worker, make, play, roles, until
+from tests.sim.scenarios.test_membership import ensure_role, is_worker, roles, run_scenario, until
 
 pytestmark = pytest.mark.slow
 
 
-async def alone(cluster: ClusterScenario) -> SimMachine:
+async def demote_all_but_first(cluster: ClusterScenario) -> SimMachine:
     """Demote all managers but m1, and return m1."""
     first, *others = (cluster.sim.machines[name] for name in ("m1", "m2", "m3"))
     for box in others:
-        await make(cluster, box, "worker")
+        await ensure_role(cluster, box, "worker")
         await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
     return first
 
@@ -41,14 +41,14 @@ def test_worker_is_promoted_after_address_change() -> None:
         await cluster.operator.set_role(cluster.operator.node_of(worker), "manager")
         await until(cluster, lambda: cluster.control(worker) is not None)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_single_manager_survives_address_change() -> None:
     """Regression: it looked for the leader, itself, at its old address, so the cluster had no nodes."""
 
     async def scene(cluster: ClusterScenario) -> None:
-        first = await alone(cluster)
+        first = await demote_all_but_first(cluster)
         take_down(first, power=True)
         first.change_address("192.168.9.1")
         await asyncio.sleep(3)
@@ -60,7 +60,7 @@ def test_single_manager_survives_address_change() -> None:
         first.change_address("192.168.0.1")  # the address that the workers know
         first.start()
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("names", [["m3"], ["m1"], ["m1", "m2"], ["m1", "m2", "m3"]])
@@ -82,7 +82,7 @@ def test_raft_member_addresses_follow_address_changes(names: list[str]) -> None:
                 box.start()
         await until(cluster, lambda: any(box.is_leader() for box in cluster.sim.running))
 
-    play(scene)
+    run_scenario(scene)
 
 
 def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]:
@@ -104,7 +104,7 @@ def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]
     return plug
 
 
-def known(cluster: ClusterScenario) -> set[str]:
+def raft_addresses(cluster: ClusterScenario) -> set[str]:
     """Return the Raft member addresses known to any running manager."""
     logs = [log.status() for box in cluster.sim.running if (log := cluster.log_of(box))]
     return {member.address for status in logs for member in status.members}
@@ -117,7 +117,7 @@ def test_managers_reconnect_after_network_outage(names: list[str], seconds: int,
     """Regression: they permanently advertised the unreachable addresses of their secondary interfaces."""
 
     async def scene(cluster: ClusterScenario) -> None:
-        home = known(cluster)
+        home = raft_addresses(cluster)
         if boots:
             for name in names:
                 take_down(cluster.sim.machines[name], power=True)
@@ -128,9 +128,9 @@ def test_managers_reconnect_after_network_outage(names: list[str], seconds: int,
         plug()
         await until(cluster, lambda: any(box.is_leader() for box in cluster.sim.running), 40)
         await asyncio.sleep(40)
-        assert known(cluster) == home
+        assert raft_addresses(cluster) == home
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 4])
@@ -156,7 +156,7 @@ def test_managers_can_swap_addresses(seed: int) -> None:
         take_down(third, power=True)
         await until(cluster, lambda: one.is_leader() or other.is_leader())
 
-    play(scene, seed=seed)
+    run_scenario(scene, seed=seed)
 
 
 @pytest.mark.parametrize(
@@ -170,11 +170,11 @@ def test_promotion_continues_after_address_change(lone: bool, seed: int, seconds
 
     async def scene(cluster: ClusterScenario) -> None:
         if lone:
-            await alone(cluster)
+            await demote_all_but_first(cluster)
         box = cluster.sim.machines["w1"]
         node = cluster.operator.node_of(box)
         cluster.operator.spawn(cluster.operator.set_role(node, "manager"))
-        while not any(address.startswith(box.host) for address in known(cluster)):
+        while not any(address.startswith(box.host) for address in raft_addresses(cluster)):
             await asyncio.sleep(0.0002)
         await asyncio.sleep(seconds)
         take_down(box, power=True)
@@ -183,19 +183,19 @@ def test_promotion_continues_after_address_change(lone: bool, seed: int, seconds
         box.start()
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER], 60)
 
-    play(scene, seed=seed)
+    run_scenario(scene, seed=seed)
 
 
 def test_single_manager_leads_without_network() -> None:
     async def scene(cluster: ClusterScenario) -> None:
-        first = await alone(cluster)
+        first = await demote_all_but_first(cluster)
         take_down(first, power=True)
         plug = unplug(cluster, ["m1"])
         first.start()
         await until(cluster, first.is_leader)
         plug()
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("name", ["m2", "w1"])
@@ -216,7 +216,7 @@ def test_late_network_with_new_address_is_detected(name: str) -> None:
         if name == "m2":
             await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_manager_address_follows_route_to_peers() -> None:
@@ -235,16 +235,16 @@ def test_manager_address_follows_route_to_peers() -> None:
             box.start()
             await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)  # noqa: B023 - awaited immediately
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_single_manager_with_dead_learner_updates_address() -> None:
     """Regression: it waited to transfer leadership to a node that had died during promotion."""
 
     async def scene(cluster: ClusterScenario) -> None:
-        first, worker = await alone(cluster), cluster.sim.machines["w1"]
+        first, worker = await demote_all_but_first(cluster), cluster.sim.machines["w1"]
         cluster.operator.spawn(cluster.operator.set_role(cluster.operator.node_of(worker), "manager"))
-        while not any(address.startswith(worker.host) for address in known(cluster)):
+        while not any(address.startswith(worker.host) for address in raft_addresses(cluster)):
             await asyncio.sleep(0.0002)
         take_down(worker, power=True)
         await asyncio.sleep(5)
@@ -257,14 +257,14 @@ def test_single_manager_with_dead_learner_updates_address() -> None:
         first.change_address("192.168.0.1")  # the address that the worker knows
         first.start()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_leader_needs_no_route_to_its_advertised_address() -> None:
     """Regression: behind NAT without hairpinning, the leader's own node was marked down."""
 
     async def scene(cluster: ClusterScenario) -> None:
-        first = await alone(cluster)
+        first = await demote_all_but_first(cluster)
         node = cluster.operator.node_of(first)
         told = "198.51.100.7"
         heal = cluster.sim.net.partition(
@@ -287,7 +287,7 @@ def test_leader_needs_no_route_to_its_advertised_address() -> None:
         await until(cluster, lambda: cluster.latest.nodes[node].manager_address == kept.advertise)
         heal()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_manager_survives_second_address_change() -> None:
@@ -305,7 +305,7 @@ def test_manager_survives_second_address_change() -> None:
             await until(cluster, lambda: cluster.latest.nodes[node].manager_address == box.address, 60)
             await asyncio.sleep(10)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_single_manager_returns_to_its_original_network() -> None:
@@ -314,7 +314,7 @@ def test_single_manager_returns_to_its_original_network() -> None:
     """
 
     async def scene(cluster: ClusterScenario) -> None:
-        first = await alone(cluster)
+        first = await demote_all_but_first(cluster)
         node = cluster.operator.node_of(first)
         take_down(first, power=True)
         first.change_address("192.168.9.1")
@@ -327,7 +327,7 @@ def test_single_manager_returns_to_its_original_network() -> None:
         first.change_address("192.168.0.1")  # the address that the worker knows
         first.start()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_worker_reports_current_address() -> None:
@@ -342,4 +342,4 @@ def test_worker_reports_current_address() -> None:
         box.unplugged = False
         await until(cluster, lambda: view().address == box.host)
 
-    play(scene)
+    run_scenario(scene)

@@ -15,35 +15,37 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.liveness import RESTART_GRACE
 from swarmpy.sim.faults.base import _find_leader, take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import play, tasks_of, until
+from tests.sim.scenarios.test_membership import run_scenario, running_tasks, until
 
 
-async def becomes(cluster: ClusterScenario, node_id: str, state: NodeState, seconds: float = 30.0) -> None:
+async def wait_for_state(
+    cluster: ClusterScenario, node_id: str, state: NodeState, seconds: float = 30.0
+) -> None:
     await until(cluster, lambda: cluster.latest.nodes[node_id].status.state is state, seconds)
 
 
 @pytest.mark.parametrize("name", ["w1", "m1"])
 def test_slow_daemon_restart_keeps_tasks(name: str) -> None:
     async def scene(cluster: ClusterScenario) -> None:
-        before, box = await tasks_of(cluster, 8), cluster.sim.machines[name]
+        before, box = await running_tasks(cluster, 8), cluster.sim.machines[name]
         take_down(box, power=False)
         await asyncio.sleep(8)
         box.start()
         await asyncio.sleep(5)
-        assert await tasks_of(cluster, 8) == before
+        assert await running_tasks(cluster, 8) == before
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_killed_daemon_is_marked_down() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         node_id = cluster.operator.node_of(box)
-        await becomes(cluster, node_id, NodeState.READY)
+        await wait_for_state(cluster, node_id, NodeState.READY)
         take_down(box, power=False)
-        await becomes(cluster, node_id, NodeState.DOWN, 10.2)
+        await wait_for_state(cluster, node_id, NodeState.DOWN, 10.2)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_past_partitions_do_not_delay_detection() -> None:
@@ -54,17 +56,17 @@ def test_past_partitions_do_not_delay_detection() -> None:
             repair = cluster.sim.net.partition(
                 [box.host], [machine.host for machine in cluster.sim.machines.values()]
             )
-            await becomes(cluster, node_id, NodeState.DOWN)
+            await wait_for_state(cluster, node_id, NodeState.DOWN)
             repair()
-            await becomes(cluster, node_id, NodeState.READY)
+            await wait_for_state(cluster, node_id, NodeState.READY)
         take_down(box, power=True)
-        await becomes(cluster, node_id, NodeState.DOWN, 4.7)
+        await wait_for_state(cluster, node_id, NodeState.DOWN, 4.7)
 
-    play(scene)
+    run_scenario(scene)
 
 
 @contextmanager
-def commits_take(seconds: float) -> Iterator[None]:
+def slow_commits(seconds: float) -> Iterator[None]:
     propose = RaftLog.propose
 
     async def slowly(log: RaftLog, entry: bytes) -> Any:
@@ -78,20 +80,20 @@ def commits_take(seconds: float) -> Iterator[None]:
 
 async def seconds_until_down(cluster: ClusterScenario, node_id: str) -> float:
     started = cluster.sim.loop.now
-    await becomes(cluster, node_id, NodeState.DOWN)
+    await wait_for_state(cluster, node_id, NodeState.DOWN)
     return cluster.sim.loop.now - started
 
 
 def test_probe_is_timely_despite_slow_commits() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         box, loop = cluster.sim.machines["w1"], cluster.sim.loop
-        await tasks_of(cluster, 8)
-        with commits_take(2.5):
+        await running_tasks(cluster, 8)
+        with slow_commits(2.5):
             loop.pause(box.process)
             assert await seconds_until_down(cluster, cluster.operator.node_of(box)) > 9
         loop.resume(box.process)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_old_leader_is_probed_in_time_after_long_election() -> None:
@@ -105,8 +107,8 @@ def test_old_leader_is_probed_in_time_after_long_election() -> None:
         repair = stage.net.partition(others, others)
         take_down(box, power=False)
         await asyncio.sleep(4)
-        with commits_take(0.6):
+        with slow_commits(0.6):
             repair()
             assert await seconds_until_down(cluster, node_id) > 5
 
-    play(scene)
+    run_scenario(scene)

@@ -14,7 +14,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import play
+from tests.sim.scenarios.test_membership import run_scenario
 
 
 @pytest.mark.parametrize("older", [False, True], ids=["agents-of-today", "older-agents"])
@@ -58,4 +58,4 @@ def test_period_change_reaches_sessions_without_marking_nodes_down(
             assert 4 <= len(beats) / len(before) <= 6
         assert list(cluster.latest_state().nodes) == before, "no node may be marked down, even briefly"
 
-    play(scene)
+    run_scenario(scene)

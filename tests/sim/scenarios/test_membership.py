@@ -29,7 +29,7 @@ FAULTS = ("join-worker", "join-manager", "crash-joining", "promote", "demote", "
           "demote-leader", "role-flips", "transfer", "leave", "remove-node", "remove-lost", "wipe", "amnesia")  # fmt: skip
 
 
-def play(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
+def run_scenario(scene: Scene, *, seed: int = 1, workers: int = 1) -> ClusterScenario:
     """Form a cluster, run `scene`, and assert that the cluster converges."""
     cluster = ClusterScenario(seed, workers=workers, faults=[])
 
@@ -63,7 +63,7 @@ def roles(cluster: ClusterScenario, box: SimMachine) -> list[RaftRole]:
     return [log.status().role] if log else []
 
 
-async def make(cluster: ClusterScenario, box: SimMachine, role: str) -> None:
+async def ensure_role(cluster: ClusterScenario, box: SimMachine, role: str) -> None:
     """Set the node's desired role, retrying until a manager accepts it."""
     node_id = cluster.operator.node_of(box)
     while cluster.latest_state().nodes[node_id].view.role != role:
@@ -91,7 +91,7 @@ def test_agent_without_local_state_finds_current_managers() -> None:
         take_down(worker, power=False)
         worker.storage.erase("agent/tasks")
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_promotion_after_incomplete_demotion(
@@ -123,7 +123,7 @@ def test_promotion_after_incomplete_demotion(
         full = False
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("full", [False, True])
@@ -137,16 +137,16 @@ def test_missed_demotion_and_promotion_yields_new_member_id(full: bool) -> None:
             box.storage.capacity = box.storage.used
         else:
             take_down(box, power=False)
-        await make(cluster, box, "worker")
+        await ensure_role(cluster, box, "worker")
         await until(cluster, lambda: cluster.latest.nodes[node_id].role is Role.WORKER)
         await asyncio.sleep(2)
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await asyncio.sleep(2)
         box.storage.capacity = None
         box.start()
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_log_is_recorded_before_joining_after_failed_start(
@@ -165,12 +165,12 @@ def test_log_is_recorded_before_joining_after_failed_start(
     async def scene(cluster: ClusterScenario) -> None:
         box = cluster.sim.machines["w1"]
         monkeypatch.setattr(RaftLog, "start", start_later)
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
         assert failed
         assert box.program_state["node"]._member.record.has_log
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_slow_promotion_does_not_block_demotion(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,15 +183,15 @@ def test_slow_promotion_does_not_block_demotion(monkeypatch: pytest.MonkeyPatch)
         monkeypatch.setattr(
             Core, "is_caught_up", lambda core, item: item != member_id and caught_up(core, item)
         )
-        await make(cluster, joins, "manager")
+        await ensure_role(cluster, joins, "manager")
         await until(cluster, lambda: roles(cluster, joins) == [RaftRole.LEARNER])
-        await make(cluster, leaves, "worker")
+        await ensure_role(cluster, leaves, "worker")
         await until(cluster, lambda: is_worker(cluster, leaves), 6)
-        await make(cluster, joins, "worker")
+        await ensure_role(cluster, joins, "worker")
         await until(cluster, lambda: is_worker(cluster, joins), 6)
         monkeypatch.undo()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_demotion_during_promotion_leaves_no_raft_member(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -216,7 +216,7 @@ def test_demotion_during_promotion_leaves_no_raft_member(monkeypatch: pytest.Mon
         await until(cluster, lambda: bool(begun))
         await until(cluster, lambda: is_worker(cluster, box))
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_reverted_demotion_keeps_raft_member(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,15 +236,15 @@ def test_reverted_demotion_keeps_raft_member(monkeypatch: pytest.MonkeyPatch) ->
         log = cluster.log_of(box)
         assert log is not None
         monkeypatch.setattr(RaftLog, "add_member", late)
-        await make(cluster, cluster.sim.machines["w1"], "manager")
+        await ensure_role(cluster, cluster.sim.machines["w1"], "manager")
         await until(cluster, lambda: bool(held))
-        await make(cluster, box, "worker")
+        await ensure_role(cluster, box, "worker")
         await asyncio.sleep(1)
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await asyncio.sleep(10)
         assert cluster.log_of(box) is log
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_reverted_role_change_is_not_awaited() -> None:
@@ -259,14 +259,14 @@ def test_reverted_role_change_is_not_awaited() -> None:
             raise TransportError("no manager is reachable")
 
         member._renewal.renew = later
-        await make(cluster, box, "worker")
+        await ensure_role(cluster, box, "worker")
         await until(cluster, lambda: member._role == "worker")
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await until(cluster, lambda: member._role == "manager")
         member._renewal.renew = renew
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_stop_during_promotion_leaves_no_manager_running() -> None:
@@ -281,7 +281,7 @@ def test_stop_during_promotion_leaves_no_manager_running() -> None:
             await asyncio.sleep(60)
 
         node._member._raft_member.record_log_exists = slow_disk
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await until(cluster, lambda: bool(started))
 
         async def end() -> str:
@@ -292,7 +292,7 @@ def test_stop_during_promotion_leaves_no_manager_running() -> None:
         assert started[0].status().role is RaftRole.STOPPED
         take_down(box, power=False)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_stopped_log_fails_waiters_with_error() -> None:
@@ -310,7 +310,7 @@ def test_stopped_log_fails_waiters_with_error() -> None:
         assert waiting.done()
         seen.append(None if waiting.cancelled() else waiting.exception())
 
-    play(scene)
+    run_scenario(scene)
     assert isinstance(seen[0], RaftError)
 
 
@@ -333,7 +333,7 @@ def test_demoted_manager_is_denied_manager_rpcs() -> None:
             await asyncio.sleep(0.0005)
         await asyncio.wait({cluster.sim.loop.spawn(box.process, ask())}, timeout=20.0)
 
-    play(scene)
+    run_scenario(scene)
     assert answers == [("manager", "PermissionDenied")]
 
 
@@ -362,7 +362,7 @@ def test_corrupt_data_is_never_served(wanted: str, share: float) -> None:
         assert other is not None
         await other.read_state()
 
-    cluster = play(scene)
+    cluster = run_scenario(scene)
     if wanted == "agent/tasks":
         assert said == [""]
     elif wanted != "raft/journal/" or said != [""]:  # corruption in unread padding may go undetected
@@ -376,7 +376,7 @@ def test_paused_node_does_not_block_update() -> None:
     assert broken is None, f"{broken.violation}"
 
 
-async def tasks_of(cluster: ClusterScenario, replicas: int) -> dict[str, str]:
+async def running_tasks(cluster: ClusterScenario, replicas: int) -> dict[str, str]:
     """Create a service if needed, wait for `replicas` running tasks, and return their node IDs by task ID."""
     if not cluster.latest.services.rows:
         spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}}
@@ -396,49 +396,49 @@ def test_announced_restart_gets_30_second_grace(name: str) -> None:
     """This includes the leader. Without the announcement, a node is down after 10 s and its tasks move."""
 
     async def scene(cluster: ClusterScenario) -> None:
-        before = await tasks_of(cluster, 8)
+        before = await running_tasks(cluster, 8)
         box = cluster.sim.machines[name]
         assert cluster.operator.node_of(box) in before.values()
         await cluster.operator.stop_daemon(box)
         await asyncio.sleep(25)
-        assert await tasks_of(cluster, 8) == before
+        assert await running_tasks(cluster, 8) == before
         box.start()
         await until(cluster, lambda: bool(box.program_state.get("joined")))
         await asyncio.sleep(5)
-        assert await tasks_of(cluster, 8) == before
+        assert await running_tasks(cluster, 8) == before
         assert not cluster.latest.nodes[cluster.operator.node_of(box)].status.grace_until
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("dead", ["m1", "m2", "m3"])
 def test_restart_announcement_survives_dead_manager(dead: str) -> None:
     async def scene(cluster: ClusterScenario) -> None:
-        await tasks_of(cluster, 8)
+        await running_tasks(cluster, 8)
         take_down(cluster.sim.machines[dead], power=True)
         await asyncio.sleep(10)
-        before = await tasks_of(cluster, 8)
+        before = await running_tasks(cluster, 8)
         await cluster.operator.stop_daemon(cluster.sim.machines["w1"])
         await asyncio.sleep(15)
-        assert await tasks_of(cluster, 8) == before
+        assert await running_tasks(cluster, 8) == before
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_node_is_down_after_restart_grace_expires() -> None:
     async def scene(cluster: ClusterScenario) -> None:
-        await tasks_of(cluster, 8)
+        await running_tasks(cluster, 8)
         lost = cluster.operator.node_of(cluster.sim.machines["w1"])
         await cluster.operator.stop_daemon(cluster.sim.machines["w1"])
         await asyncio.sleep(32)
-        assert lost not in (await tasks_of(cluster, 8)).values()
+        assert lost not in (await running_tasks(cluster, 8)).values()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_host_shutdown_marks_node_down_immediately() -> None:
     async def scene(cluster: ClusterScenario) -> None:
-        await tasks_of(cluster, 8)
+        await running_tasks(cluster, 8)
         box = cluster.sim.machines["w1"]
         lost, node = cluster.operator.node_of(box), box.program_state["node"]
 
@@ -449,9 +449,9 @@ def test_host_shutdown_marks_node_down_immediately() -> None:
         await cluster.operator.run_on(box, shut_down(), "shuts down")
         assert cluster.latest.nodes[lost].status.state is NodeState.DOWN
         take_down(box, power=True)
-        assert lost not in (await tasks_of(cluster, 8)).values()
+        assert lost not in (await running_tasks(cluster, 8)).values()
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize(("name", "seat"), [("m3", ".2"), ("w1", ".1")])
@@ -467,10 +467,10 @@ def test_restored_disk_rejoins_with_new_member_id(name: str, seat: str) -> None:
         await until(cluster, lambda: bool(box.program_state.get("joined")))
         if name == "m3":
             await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
-            await make(cluster, box, "worker")
+            await ensure_role(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))
             await asyncio.sleep(2)
-        await make(cluster, box, "manager")
+        await ensure_role(cluster, box, "manager")
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
         take_down(box, power=False)
         platter.live, platter.durable, platter.directories = kept
@@ -486,14 +486,14 @@ def test_restored_disk_rejoins_with_new_member_id(name: str, seat: str) -> None:
         )
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_single_leader_persists_new_member_before_commit() -> None:
     async def scene(cluster: ClusterScenario) -> None:
         first, *others = (cluster.sim.machines[name] for name in ("m1", "m2", "m3"))
         for box in others:
-            await make(cluster, box, "worker")
+            await ensure_role(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
         node = cluster.operator.node_of(others[0])
         cluster.operator.spawn(cluster.operator.set_role(node, "manager"))
@@ -504,7 +504,7 @@ def test_single_leader_persists_new_member_before_commit() -> None:
         take_down(first, power=True)
         first.start()
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("seconds", [0, 0.001, 0.002, 0.005])
@@ -517,7 +517,7 @@ def test_second_manager_recovers_from_crash_while_becoming_voter(seconds: float,
     async def scene(cluster: ClusterScenario) -> None:
         for name in ("m2", "m3"):
             box = cluster.sim.machines[name]
-            await make(cluster, box, "worker")
+            await ensure_role(cluster, box, "worker")
             await until(cluster, lambda: is_worker(cluster, box))  # noqa: B023 - awaited immediately
         box = cluster.sim.machines["w1"]
         cluster.operator.spawn(cluster.operator.set_role(cluster.operator.node_of(box), "manager"))
@@ -530,4 +530,4 @@ def test_second_manager_recovers_from_crash_while_becoming_voter(seconds: float,
         box.start()
         await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER])
 
-    play(scene)
+    run_scenario(scene)

@@ -10,7 +10,7 @@ from swarmpy.sim.scenarios.cluster import ClusterScenario
 
 pytestmark = pytest.mark.slow
 
-FABRIC = sorted(name for name, one in REGISTRY.items() if one.group == "fabric")
+DATA_PLANE_FAULTS = sorted(name for name, one in REGISTRY.items() if one.group == "fabric")
 
 
 @pytest.mark.full
@@ -27,7 +27,7 @@ def test_connectivity_checks_are_exercised() -> None:
 
 
 def test_survives_all_data_plane_faults() -> None:
-    broken = first_violation("cluster", range(3), faults=FABRIC)
+    broken = first_violation("cluster", range(3), faults=DATA_PLANE_FAULTS)
     assert broken is None, f"seed {broken.seed}: {broken.violation}"
 
 

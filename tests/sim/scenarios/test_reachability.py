@@ -13,8 +13,8 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.transport import SimTransport
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_addresses import known
-from tests.sim.scenarios.test_membership import make, play, roles, tasks_of, until
+from tests.sim.scenarios.test_addresses import raft_addresses
+from tests.sim.scenarios.test_membership import ensure_role, roles, run_scenario, running_tasks, until
 
 pytestmark = pytest.mark.slow
 
@@ -33,16 +33,16 @@ def test_unreachable_manager_does_not_join_raft(again: bool) -> None:
         await cluster.operator.set_role(cluster.operator.node_of(box), "manager")
         view = box.program_state["node"].view
         await until(cluster, lambda: "other managers cannot connect to 203.0.113.1:2377" in view().error)
-        assert not any("203.0.113" in address for address in known(cluster))
+        assert not any("203.0.113" in address for address in raft_addresses(cluster))
         if again:
-            await make(cluster, box, "worker")
+            await ensure_role(cluster, box, "worker")
         else:
             box.unplugged = False
             await until(cluster, lambda: roles(cluster, box) == [RaftRole.FOLLOWER], 40)
         await until(cluster, lambda: not view().error)
         box.unplugged = False
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_unreachable_leaders_do_not_transfer_endlessly() -> None:
@@ -58,7 +58,7 @@ def test_unreachable_leaders_do_not_transfer_endlessly() -> None:
         for box in boxes:
             box.unplugged = False
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_leadership_transfers_back_off_in_ring_topology(
@@ -84,10 +84,10 @@ def test_leadership_transfers_back_off_in_ring_topology(
         assert len(cluster.raft_checker.leaders) - before <= 11
         monkeypatch.undo()
 
-    play(scene)
+    run_scenario(scene)
 
 
-def shut(patches: pytest.MonkeyPatch, boxes: Collection[SimMachine]) -> None:
+def block_inbound(patches: pytest.MonkeyPatch, boxes: Collection[SimMachine]) -> None:
     """Block new inbound connections to these machines. Established ones keep working."""
     listener = SimTransport._find_server
 
@@ -109,7 +109,7 @@ def test_firewalled_leader_transfers_to_reachable_manager(
             (cluster.sim.machines[name] for name in ("m1", "m2", "m3")), key=SimMachine.is_leader
         )
         closed = managers[2 - others :]
-        shut(monkeypatch, closed)
+        block_inbound(monkeypatch, closed)
         await until(cluster, lambda: any(box.is_leader() for box in managers[: 2 - others]), 40)
         before = len(cluster.raft_checker.leaders)
         await asyncio.sleep(100)
@@ -117,7 +117,7 @@ def test_firewalled_leader_transfers_to_reachable_manager(
         assert {node.status.state for node in cluster.latest.nodes} == {NodeState.READY}
         monkeypatch.undo()
 
-    play(scene)
+    run_scenario(scene)
 
 
 @pytest.mark.parametrize("dead", [0, 1])
@@ -130,14 +130,14 @@ def test_reachable_leader_keeps_leadership(monkeypatch: pytest.MonkeyPatch, dead
         others = [box for box in managers if box is not leader]
         for box in others[:dead]:
             take_down(box, power=True)
-        shut(monkeypatch, others)
+        block_inbound(monkeypatch, others)
         before = len(cluster.raft_checker.leaders)
         await asyncio.sleep(100)
         assert leader.is_leader()
         assert len(cluster.raft_checker.leaders) == before
         monkeypatch.undo()
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_unreachable_leader_transfers_to_manager_with_working_log(
@@ -150,11 +150,11 @@ def test_unreachable_leader_transfers_to_manager_with_working_log(
         leader = next(box for box in managers if box.is_leader())
         full = min((box for box in managers if box is not leader), key=cluster.operator.node_of)
         full.storage.capacity = full.storage.used
-        await tasks_of(cluster, 1)
+        await running_tasks(cluster, 1)
         await until(cluster, lambda: roles(cluster, full) == [RaftRole.STOPPED])
-        shut(monkeypatch, [leader])
+        block_inbound(monkeypatch, [leader])
         await until(cluster, lambda: not leader.is_leader(), 40)
         full.storage.capacity = None
         monkeypatch.undo()
 
-    play(scene)
+    run_scenario(scene)

@@ -21,12 +21,12 @@ from swarmpy.ports import RaftRole, TransportError
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import make, roles, tasks_of, until
+from tests.sim.scenarios.test_membership import ensure_role, roles, running_tasks, until
 
 pytestmark = pytest.mark.slow
 
 
-class Meeting:
+class SplitBrain:
     """Partitions m3 from m1, m2 and w1, forces a new cluster on it, and reconnects the two sides."""
 
     def __init__(self, cluster: ClusterScenario) -> None:
@@ -89,7 +89,7 @@ class Meeting:
         await until(self.cluster, is_voter, 60)
 
 
-def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> None:
+def run_scenario(scene: Callable[[SplitBrain], Awaitable[None]], *, workers: int = 1) -> None:
     """Form a cluster and run `scene`. Only crashes count as violations."""
     cluster = ClusterScenario(1, workers=workers, faults=[])
     violate = cluster.sim.report_violation
@@ -101,7 +101,7 @@ def play(scene: Callable[[Meeting], Awaitable[None]], *, workers: int = 1) -> No
 
     async def main() -> None:
         await cluster.form()
-        await scene(Meeting(cluster))
+        await scene(SplitBrain(cluster))
         finished.append(True)
 
     cluster.sim.report_violation = report_crashes  # type: ignore[method-assign]  # see the module docstring
@@ -118,11 +118,11 @@ def test_manager_promoted_after_partition_keeps_its_log(known: bool) -> None:
     cluster has seen the promotion but not the Raft membership, and would have mixed the two histories.
     """
 
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster, machine = split.cluster, split.machines["w1"]
         if known:
-            split.member("w1")._raft_member._request_join = _never
-            await make(cluster, machine, "manager")
+            split.member("w1")._raft_member._request_join = _fail_join
+            await ensure_role(cluster, machine, "manager")
             heard = split.member("w1").record.node_id
             await until(cluster, lambda: _state(split, "m3").nodes[heard].role is Role.MANAGER)
             await asyncio.sleep(1)
@@ -130,7 +130,7 @@ def test_manager_promoted_after_partition_keeps_its_log(known: bool) -> None:
         if known:
             split.member("w1")._raft_member._request_join = split.member("w1")._request_membership
         else:
-            await make(cluster, machine, "manager")
+            await ensure_role(cluster, machine, "manager")
         await until(cluster, lambda: roles(cluster, machine) == [RaftRole.FOLLOWER])
         await split.force_new_cluster()
         await split.reconnect()
@@ -146,11 +146,11 @@ def test_manager_promoted_after_partition_keeps_its_log(known: bool) -> None:
         await split.wait_for_voter("w1")
         assert not split.member("w1").problem
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_manager_excluded_by_new_cluster_reports_problem() -> None:
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         split.partition()
         await split.force_new_cluster()
         await split.reconnect()
@@ -161,7 +161,7 @@ def test_manager_excluded_by_new_cluster_reports_problem() -> None:
         await split.set_role("m1", "manager")
         await split.wait_for_voter("m1")
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_delayed_promotion_is_not_a_new_operator_action(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,7 +170,7 @@ def test_delayed_promotion_is_not_a_new_operator_action(monkeypatch: pytest.Monk
     """
     settle = RoleManager._reconcile_role
 
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster = split.cluster
         leader = next(machine for machine in cluster.sim.running if machine.is_leader())
         if leader.name == "m3":
@@ -187,7 +187,7 @@ def test_delayed_promotion_is_not_a_new_operator_action(monkeypatch: pytest.Monk
 
         monkeypatch.setattr(RoleManager, "_reconcile_role", later)
         node_id = split.member("w1").record.node_id
-        await make(cluster, split.machines["w1"], "manager")
+        await ensure_role(cluster, split.machines["w1"], "manager")
         await until(cluster, lambda: _state(split, "m3").nodes[node_id].view.role == "manager")
         split.partition()
         monkeypatch.undo()
@@ -198,7 +198,7 @@ def test_delayed_promotion_is_not_a_new_operator_action(monkeypatch: pytest.Monk
         await split.reconnect()
         assert split.member_id("w1") == (0, True, True)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_old_cluster_can_end_accidental_new_cluster() -> None:
@@ -206,7 +206,7 @@ def test_old_cluster_can_end_accidental_new_cluster() -> None:
     running.
     """
 
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster, machine = split.cluster, split.machines["m3"]
         node_id = split.member("m3").record.node_id
         split.partition()
@@ -220,13 +220,13 @@ def test_old_cluster_can_end_accidental_new_cluster() -> None:
         await until(cluster, lambda: cluster.state_of(machine) is None)
         assert any(split.machines[name].is_leader() for name in ("m1", "m2"))
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_old_cluster_can_be_recovered_instead() -> None:
     """The log of an excluded manager can still be used to force a new cluster."""
 
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster = split.cluster
         split.partition()
         await until(cluster, lambda: any(split.machines[name].is_leader() for name in ("m1", "m2")))
@@ -241,7 +241,7 @@ def test_old_cluster_can_be_recovered_instead() -> None:
         assert _state(split, "m1").services.get("late")
         await until(cluster, lambda: any(running(split.machines[name]) for name in ("m1", "m2", "w1")), 60)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_node_joined_after_partition_keeps_its_containers() -> None:
@@ -249,7 +249,7 @@ def test_node_joined_after_partition_keeps_its_containers() -> None:
     containers.
     """
 
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster = split.cluster
         spec = {
             "Name": "agent",
@@ -268,13 +268,13 @@ def test_node_joined_after_partition_keeps_its_containers() -> None:
         assert running(late) == held
         assert "node is unknown to the managers" in split.member(late.name).problem
 
-    play(scene)
+    run_scenario(scene)
 
 
 def test_removed_node_still_stops_its_containers() -> None:
-    async def scene(split: Meeting) -> None:
+    async def scene(split: SplitBrain) -> None:
         cluster, machine = split.cluster, split.machines["w1"]
-        await tasks_of(cluster, 8)
+        await running_tasks(cluster, 8)
         node_id = cluster.operator.node_of(machine)
         machine.kill()
         await until(cluster, lambda: cluster.latest.nodes[node_id].status.state is NodeState.DOWN, 60)
@@ -283,7 +283,7 @@ def test_removed_node_still_stops_its_containers() -> None:
         assert running(machine)
         await until(cluster, lambda: not running(machine), 60)
 
-    play(scene)
+    run_scenario(scene)
 
 
 def running(machine: SimMachine) -> set[str]:
@@ -291,9 +291,9 @@ def running(machine: SimMachine) -> set[str]:
     return {container.id for container in machine.dockerd.all_containers if container.state == "running"}
 
 
-async def _never(_body: object) -> Any:
+async def _fail_join(_body: object) -> Any:
     raise TransportError("no manager is reachable")
 
 
-def _state(split: Meeting, name: str) -> Any:
+def _state(split: SplitBrain, name: str) -> Any:
     return split.cluster.state_of(split.machines[name])

@@ -11,22 +11,22 @@ from typing import Any
 import pysyncobj.syncobj
 import pytest
 
-from tests.adapters.raft.stock.harness import World
-from tests.adapters.raft.stock.ours import OurCast
-from tests.adapters.raft.stock.stock import StockCast, patches
+from tests.adapters.raft.stock.harness import ScriptedCluster
+from tests.adapters.raft.stock.ours import OurImplementation
+from tests.adapters.raft.stock.stock import StockImplementation, patches
 
-Stage = Callable[..., World]
+ClusterFactory = Callable[..., ScriptedCluster]
 """Creates a cluster from the initial members' names and options."""
 
 
 @pytest.fixture
-def stock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pickle_allowed: None) -> Iterator[Stage]:
+def stock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pickle_allowed: None) -> Iterator[ClusterFactory]:
     for name, value in patches().items():
         monkeypatch.setattr(pysyncobj.syncobj, name, value)
-    made: list[World] = []
+    made: list[ScriptedCluster] = []
 
-    def stage(founders: str, **knobs: Any) -> World:
-        made.append(World(StockCast(), tmp_path, founders, **knobs))
+    def stage(founders: str, **knobs: Any) -> ScriptedCluster:
+        made.append(ScriptedCluster(StockImplementation(), tmp_path, founders, **knobs))
         return made[-1]
 
     with warnings.catch_warnings():
@@ -38,7 +38,9 @@ def stock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pickle_allowed: None)
 
 
 @pytest.fixture
-def ours(tmp_path: Path) -> Iterator[Stage]:
+def ours(tmp_path: Path) -> Iterator[ClusterFactory]:
     loop = asyncio.new_event_loop()
-    yield lambda founders, **knobs: World(OurCast(), tmp_path, founders, loop=loop, **knobs)
+    yield lambda founders, **knobs: ScriptedCluster(
+        OurImplementation(), tmp_path, founders, loop=loop, **knobs
+    )
     loop.close()

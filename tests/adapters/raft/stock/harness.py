@@ -9,11 +9,11 @@ from typing import Any, Protocol
 
 Message = dict[str, Any]
 
-CHANCE = {name: number / 10 for number, name in enumerate("abcdefgh")}
+RANDOM_VALUES = {name: number / 10 for number, name in enumerate("abcdefgh")}
 """Each member's fixed random value: `a` times out first, then `b`, and so on."""
 
 
-class Actor(Protocol):
+class Member(Protocol):
     """A member of either implementation."""
 
     name: str
@@ -51,10 +51,10 @@ class Actor(Protocol):
     def matched(self, name: str) -> int: ...
 
 
-class Cast(Protocol):
+class Implementation(Protocol):
     """An implementation under test: creates its members and builds its messages."""
 
-    def make(self, state: World, name: str, founders: str, *, joins: bool) -> Actor: ...
+    def make(self, state: ScriptedCluster, name: str, founders: str, *, joins: bool) -> Member: ...
     def is_snapshot(self, message: Message) -> bool: ...
     def spoil_snapshot(self, message: Message) -> Message: ...
     def answer(self, term: int, next_index: int) -> Message: ...
@@ -62,15 +62,15 @@ class Cast(Protocol):
     def grants(self, message: Message) -> bool: ...
 
 
-class World:
+class ScriptedCluster:
     """A cluster of initial members that can gain more. `knobs` are options for the implementation."""
 
     STEP = 0.02
 
-    def __init__(self, cast: Cast, root: Path, founders: str, **knobs: Any) -> None:
+    def __init__(self, cast: Implementation, root: Path, founders: str, **knobs: Any) -> None:
         self.cast, self.root, self.founders, self.knobs = cast, root, founders, knobs
         self.now = 1000.0
-        self.members: dict[str, Actor] = {}
+        self.members: dict[str, Member] = {}
         self.links: dict[tuple[str, str], deque[Message]] = {}
         self.connected: set[frozenset[str]] = set()
         self.blocked: set[tuple[str, str]] = set()
@@ -82,14 +82,14 @@ class World:
 
     # -------------------------------------------------- members
 
-    def boot(self) -> World:
+    def boot(self) -> ScriptedCluster:
         for name in self.founders:
             self.start(name)
         for name in self.founders:
             self.connect_to(name, self.founders)
         return self
 
-    def start(self, name: str, *, joins: bool = False) -> Actor:
+    def start(self, name: str, *, joins: bool = False) -> Member:
         member = self.cast.make(self, name, self.founders, joins=joins)
         self.members[name] = member
         return member
@@ -104,7 +104,7 @@ class World:
         for name in sorted(self.members):
             self.crash(name)
 
-    def __getitem__(self, name: str) -> Actor:
+    def __getitem__(self, name: str) -> Member:
         return self.members[name]
 
     # -------------------------------------------------- links

@@ -21,8 +21,8 @@ from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, Journal, LogImage
 from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.ports import RaftMember
-from tests.adapters.raft.fakes import ListMachine, MemDisk
-from tests.adapters.raft.stock.harness import CHANCE, Message, World
+from tests.adapters.raft.fakes import ListStateMachine, MemDisk
+from tests.adapters.raft.stock.harness import RANDOM_VALUES, Message, ScriptedCluster
 
 REASONS = {getattr(FAIL_REASON, name): name for name in dir(FAIL_REASON) if name.isupper()}
 NEVER = 10**9
@@ -36,7 +36,7 @@ class InlineDisk(MemDisk):
 
 
 class LinkTransport:
-    def __init__(self, state: World, name: str) -> None:
+    def __init__(self, state: ScriptedCluster, name: str) -> None:
         self.state, self.name = state, name
 
     def send(self, peer: str, body: Mapping[str, Any]) -> None:
@@ -50,11 +50,11 @@ class LinkTransport:
 
 
 class OurMember:
-    def __init__(self, state: World, name: str, founders: str, disk: Any) -> None:
+    def __init__(self, state: ScriptedCluster, name: str, founders: str, disk: Any) -> None:
         self.state, self.name = state, name
         self.failure: Exception | None = None
         self.loop = state.knobs["loop"]
-        self.machine = ListMachine()
+        self.machine = ListStateMachine()
         self.disk = disk
         store = LogStore(disk, "raft", PlaintextEncryptor(), name)
         found = store.open()
@@ -66,7 +66,7 @@ class OurMember:
             store.create(image)
         if found.snapshot is not None:
             self.machine.load(found.snapshot.data)()
-        surroundings = CoreEnvironment(lambda: state.now, lambda: CHANCE[name], Journal(image))
+        surroundings = CoreEnvironment(lambda: state.now, lambda: RANDOM_VALUES[name], Journal(image))
         settings = dataclasses.replace(
             RaftSettings(),
             batch_bytes=state.knobs.get("batch", 2**16),
@@ -182,8 +182,8 @@ class OurMember:
         return self.core.match_index.get(RaftNode(name), 0)
 
 
-class OurCast:
-    def make(self, state: World, name: str, founders: str, *, joins: bool) -> OurMember:
+class OurImplementation:
+    def make(self, state: ScriptedCluster, name: str, founders: str, *, joins: bool) -> OurMember:
         disks = state.knobs.setdefault("disks", {})
         return OurMember(state, name, "" if joins else founders, disks.setdefault(name, InlineDisk()))
 

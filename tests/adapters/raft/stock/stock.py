@@ -12,12 +12,12 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.transport import Transport
 
 from swarmpy.adapters.raft.consensus.pinned import RaftNode
-from tests.adapters.raft.stock.harness import CHANCE, Message, World
+from tests.adapters.raft.stock.harness import RANDOM_VALUES, Message, ScriptedCluster
 
 REASONS = {getattr(FAIL_REASON, name): name for name in dir(FAIL_REASON) if name.isupper()}
 
 
-class Surroundings:
+class StockEnvironment:
     """Replacements for the stock module's clock, random source and poller."""
 
     now: Callable[[], float] = staticmethod(lambda: 1000.0)
@@ -29,7 +29,7 @@ class Surroundings:
 
     @classmethod
     def random(cls) -> float:
-        return CHANCE[cls.name]
+        return RANDOM_VALUES[cls.name]
 
 
 class NoPoller:
@@ -43,7 +43,7 @@ class LinkTransport(Transport):
 
     ready = True
 
-    def __init__(self, state: World, name: str, peers: set[str]) -> None:
+    def __init__(self, state: ScriptedCluster, name: str, peers: set[str]) -> None:
         super().__init__(None, None, [])
         self.state, self.name, self.peers = state, name, peers
 
@@ -78,7 +78,7 @@ class Values(SyncObj):
 
 
 class StockMember:
-    def __init__(self, state: World, name: str, others: list[str]) -> None:
+    def __init__(self, state: ScriptedCluster, name: str, others: list[str]) -> None:
         self.state, self.name = state, name
         self.failure: Exception | None = None
         self.transport = LinkTransport(state, name, set(others))
@@ -108,8 +108,8 @@ class StockMember:
         )
 
     def _enter(self) -> None:
-        Surroundings.now = staticmethod(lambda: self.state.now)
-        Surroundings.name = self.name
+        StockEnvironment.now = staticmethod(lambda: self.state.now)
+        StockEnvironment.name = self.name
 
     def _get(self, field: str) -> Any:
         return getattr(self.obj, f"_SyncObj__{field}")
@@ -195,8 +195,8 @@ class StockMember:
         return int(self._get("raftMatchIndex").get(RaftNode(name), 0))
 
 
-class StockCast:
-    def make(self, state: World, name: str, founders: str, *, joins: bool) -> StockMember:
+class StockImplementation:
+    def make(self, state: ScriptedCluster, name: str, founders: str, *, joins: bool) -> StockMember:
         others = state.knobs.get("arguments", {}).get(name, founders)
         return StockMember(state, name, [n for n in others if n != name])
 
@@ -227,8 +227,8 @@ def patches() -> dict[str, Any]:
     """Return the only globals of `pysyncobj.syncobj` that are patched."""
     assert Path(pysyncobj.syncobj.__file__).name == "syncobj.py"
     return {
-        "monotonicTime": Surroundings.clock,
-        "random": Surroundings,
+        "monotonicTime": StockEnvironment.clock,
+        "random": StockEnvironment,
         "createPoller": lambda _: NoPoller(),
     }
 

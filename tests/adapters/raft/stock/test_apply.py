@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster
 
 # ---------------------------------------------------------------- a callback that raises
 
 
-def a_callback_that_raises(state: World) -> World:
+def a_callback_that_raises(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
 
@@ -24,13 +24,13 @@ def a_callback_that_raises(state: World) -> World:
     return state
 
 
-def test_stock_applies_twice(stock: Stage) -> None:
+def test_stock_applies_twice(stock: ClusterFactory) -> None:
     state = a_callback_that_raises(stock("abc"))
     assert state["a"].values == [b"once", b"once"]
     assert state["b"].values == [b"once"]
 
 
-def test_ours_applies_once(ours: Stage) -> None:
+def test_ours_applies_once(ours: ClusterFactory) -> None:
     state = a_callback_that_raises(ours("abc"))
     assert state["a"].values == [b"once"]
     # The log's callbacks never raise. If one did, the member would stop and recover with no duplicates.
@@ -45,7 +45,7 @@ def test_ours_applies_once(ours: Stage) -> None:
 # ---------------------------------------------------------------- a state machine that raises
 
 
-def a_poisonous_entry(state: World) -> World:
+def poison_entry(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"before")
@@ -54,16 +54,16 @@ def a_poisonous_entry(state: World) -> World:
     return state
 
 
-def test_stock_poison_entry_blocks_every_member(stock: Stage) -> None:
-    state = a_poisonous_entry(stock("abc"))
+def test_stock_poison_entry_blocks_every_member(stock: ClusterFactory) -> None:
+    state = poison_entry(stock("abc"))
     assert b"after" not in state.acked
     assert all(member.applied_index < member.commit_index for member in state.members.values())
     assert all(member.values.count(b"raise") > 10 for member in state.members.values())
     assert all(isinstance(member.failure, RuntimeError) for member in state.members.values())
 
 
-def test_ours_poison_entry_fails_and_log_continues(ours: Stage) -> None:
-    state = a_poisonous_entry(ours("abc"))
+def test_ours_poison_entry_fails_and_log_continues(ours: ClusterFactory) -> None:
+    state = poison_entry(ours("abc"))
     assert state.outcomes[b"raise"] == ["FAILED"]
     assert all(member.values == [b"before", b"raise", b"after"] for member in state.members.values())
 
@@ -71,7 +71,7 @@ def test_ours_poison_entry_fails_and_log_continues(ours: Stage) -> None:
 # ---------------------------------------------------------------- a forwarded command
 
 
-def a_command_to_a_follower(state: World) -> World:
+def a_command_to_a_follower(state: ScriptedCluster) -> ScriptedCluster:
     """The connection to the leader drops and recovers while the command is in flight."""
     state.boot()
     assert state.leader() == "a"
@@ -88,13 +88,13 @@ def a_command_to_a_follower(state: World) -> World:
     return state
 
 
-def test_stock_forwarded_command_hangs(stock: Stage) -> None:
+def test_stock_forwarded_command_hangs(stock: ClusterFactory) -> None:
     state = a_command_to_a_follower(stock("abc"))
     assert state.outcomes[b"forwarded"] == []
     assert b"forwarded" not in state["a"].values
 
 
-def test_ours_follower_rejects_command_immediately(ours: Stage) -> None:
+def test_ours_follower_rejects_command_immediately(ours: ClusterFactory) -> None:
     state = a_command_to_a_follower(ours("abc"))
     assert state.outcomes[b"forwarded"] == ["NOT_LEADER"]
 
@@ -102,7 +102,7 @@ def test_ours_follower_rejects_command_immediately(ours: Stage) -> None:
 # ---------------------------------------------------------------- waiters that a snapshot skips
 
 
-def a_snapshot_passes_a_waiter(state: World) -> World:
+def snapshot_skips_waiter(state: ScriptedCluster) -> ScriptedCluster:
     """A write by a is committed under b while a is partitioned, and reaches a in a snapshot."""
     state.boot()
     assert state.leader() == "a"
@@ -126,11 +126,11 @@ def a_snapshot_passes_a_waiter(state: World) -> World:
     return state
 
 
-def test_stock_waiter_skipped_by_snapshot_hangs(stock: Stage) -> None:
-    state = a_snapshot_passes_a_waiter(stock("abc"))
+def test_stock_waiter_skipped_by_snapshot_hangs(stock: ClusterFactory) -> None:
+    state = snapshot_skips_waiter(stock("abc"))
     assert state.outcomes[b"mine"] == []
 
 
-def test_ours_waiter_skipped_by_snapshot_completes(ours: Stage) -> None:
-    state = a_snapshot_passes_a_waiter(ours("abc"))
+def test_ours_waiter_skipped_by_snapshot_completes(ours: ClusterFactory) -> None:
+    state = snapshot_skips_waiter(ours("abc"))
     assert len(state.outcomes[b"mine"]) == 1

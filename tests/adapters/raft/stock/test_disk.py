@@ -21,8 +21,8 @@ from swarmpy.adapters.raft.storage.journal import BASE_ENTRY, ENTRY, LogImage, W
 from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.pki.encryption import PlaintextEncryptor
 from tests.adapters.raft.fakes import CrashError, MemDisk
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World, numbered
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster, numbered
 
 # ---------------------------------------------------------------- nothing is synced
 
@@ -62,7 +62,7 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return seen
 
 
-def sixty_writes_and_an_election(state: World) -> World:
+def sixty_writes_and_an_election(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     for value in numbered("v", 60):
@@ -72,7 +72,7 @@ def sixty_writes_and_an_election(state: World) -> World:
     return state
 
 
-def test_stock_never_syncs(stock: Stage, steps: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stock_never_syncs(stock: ClusterFactory, steps: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     real = FileJournal._destroy
 
     def close(self: FileJournal) -> None:
@@ -95,7 +95,7 @@ def on_disk(root: Path, name: str) -> LogImage:
     return store._replay(int(newest.stem, 16))
 
 
-def test_ours_syncs_before_sending(ours: Stage, steps: list[str], tmp_path: Path) -> None:
+def test_ours_syncs_before_sending(ours: ClusterFactory, steps: list[str], tmp_path: Path) -> None:
     state = ours("abc", disks={name: InlineFiles(tmp_path / name) for name in "abc"})
     promises: list[str] = []
     broken: list[str] = []
@@ -134,7 +134,7 @@ def test_ours_syncs_before_sending(ours: Stage, steps: list[str], tmp_path: Path
 # ---------------------------------------------------------------- a corrupt term and vote file
 
 
-def voting_twice(state: World, damage: Callable[[], None]) -> list[str]:
+def voting_twice(state: ScriptedCluster, damage: Callable[[], None]) -> list[str]:
     """Return the candidates that c votes for in term 5: b requests, c's file is damaged offline, a
     requests.
     """
@@ -148,23 +148,23 @@ def voting_twice(state: World, damage: Callable[[], None]) -> list[str]:
     return [target for source, target, message in state.log if source == "c" and state.cast.grants(message)]
 
 
-def test_stock_votes_twice_in_a_term(stock: Stage, tmp_path: Path) -> None:
+def test_stock_votes_twice_in_a_term(stock: ClusterFactory, tmp_path: Path) -> None:
     def damage() -> None:
         (tmp_path / "c" / "journal.meta").write_bytes(b"\x00" * 40)
 
     assert voting_twice(stock("abc", files=True), damage) == ["b", "a"]
 
 
-def test_stock_votes_once_with_intact_file(stock: Stage) -> None:
+def test_stock_votes_once_with_intact_file(stock: ClusterFactory) -> None:
     assert voting_twice(stock("abc", files=True), lambda: None) == ["b"]
 
 
-def test_ours_votes_once(ours: Stage) -> None:
+def test_ours_votes_once(ours: ClusterFactory) -> None:
     assert voting_twice(ours("abc"), lambda: None) == ["b"]
 
 
 @pytest.mark.parametrize("place", [0.001, 0.5, 0.999])
-def test_ours_does_not_start_with_corrupt_journal(ours: Stage, place: float) -> None:
+def test_ours_does_not_start_with_corrupt_journal(ours: ClusterFactory, place: float) -> None:
     state = ours("abc")
     with pytest.raises(CorruptError, match="remove"):
         voting_twice(state, lambda: flip(state.knobs["disks"]["c"], ".log", place))
@@ -181,7 +181,9 @@ def flip(disk: MemDisk, suffix: str, place: float) -> None:
 # ---------------------------------------------------------------- a stale commit index after power loss
 
 
-def everybody_loses_the_tail(state: World, save: Callable[[], None], restore: Callable[[], None]) -> World:
+def all_members_lose_tail(
+    state: ScriptedCluster, save: Callable[[], None], restore: Callable[[], None]
+) -> ScriptedCluster:
     """Every journal loses its newest pages in a power loss, but its metadata file does not.
 
     Then a becomes the leader again, is isolated, and receives writes.
@@ -206,18 +208,18 @@ def everybody_loses_the_tail(state: World, save: Callable[[], None], restore: Ca
     return state
 
 
-def test_stock_commits_unreplicated_entries(stock: Stage, tmp_path: Path) -> None:
+def test_stock_commits_unreplicated_entries(stock: ClusterFactory, tmp_path: Path) -> None:
     def each(source: str, target: str) -> None:
         for name in "abc":
             shutil.copy(tmp_path / name / source, tmp_path / name / target)
 
-    state = everybody_loses_the_tail(
+    state = all_members_lose_tail(
         stock("abc", files=True), lambda: each("journal", "early"), lambda: each("early", "journal")
     )
     assert state.acked == numbered("alone", 3)
 
 
-def test_ours_ignores_commit_index_from_before_restart(ours: Stage) -> None:
+def test_ours_ignores_commit_index_from_before_restart(ours: ClusterFactory) -> None:
     state = ours("abc")
     kept: dict[str, bytes] = {}
 
@@ -229,7 +231,7 @@ def test_ours_ignores_commit_index_from_before_restart(ours: Stage) -> None:
         for name, disk in state.knobs["disks"].items():
             disk.replace(journal_of(disk), kept[name])
 
-    everybody_loses_the_tail(state, save, restore)
+    all_members_lose_tail(state, save, restore)
     assert state.acked == []
     assert state["a"].applied_index < state["a"].last_index
 
@@ -242,7 +244,7 @@ def journal_of(disk: MemDisk) -> str:
 
 
 def test_stock_loses_tail_on_crash_during_compaction(
-    stock: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    stock: ClusterFactory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal = FileJournal(str(tmp_path / "journal"))
     for index in range(1, 101):
@@ -288,7 +290,7 @@ def test_ours_keeps_tail_at_every_crash_point() -> None:
 # ---------------------------------------------------------------- a crash between snapshot and compaction
 
 
-def a_crash_before_the_trim(state: World, snapshot: Callable[[], None]) -> World:
+def crash_before_compaction(state: ScriptedCluster, snapshot: Callable[[], None]) -> ScriptedCluster:
     """Kill the process after a snapshot and further writes, but before the journal is compacted."""
     state.boot()
     assert state.leader() == "a"
@@ -302,7 +304,7 @@ def a_crash_before_the_trim(state: World, snapshot: Callable[[], None]) -> World
     return state
 
 
-def test_stock_discards_journal(stock: Stage, tmp_path: Path) -> None:
+def test_stock_discards_journal(stock: ClusterFactory, tmp_path: Path) -> None:
     state = SERIALIZER_STATE.NOT_SERIALIZING
     cluster_state = stock("a", files=True, serialize_checker=lambda: state)
 
@@ -312,12 +314,12 @@ def test_stock_discards_journal(stock: Stage, tmp_path: Path) -> None:
         # Simulate a forked child that has renamed its file but has not been reaped.
         state = SERIALIZER_STATE.SERIALIZING
 
-    a_crash_before_the_trim(cluster_state, snapshot)
+    crash_before_compaction(cluster_state, snapshot)
     assert (tmp_path / "a" / "dump").exists()
     assert cluster_state.lost("a") == numbered("after", 20)
 
 
-def test_ours_merges_snapshot_and_journal(ours: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ours_merges_snapshot_and_journal(ours: ClusterFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     state = ours("a")
 
     def snapshot() -> None:
@@ -325,7 +327,7 @@ def test_ours_merges_snapshot_and_journal(ours: Stage, monkeypatch: pytest.Monke
         monkeypatch.setattr(driver, "_on_snapshot_stored", lambda _: None)
         state["a"].compact()
 
-    a_crash_before_the_trim(state, snapshot)
+    crash_before_compaction(state, snapshot)
     assert [name for name in state.knobs["disks"]["a"].names if name.endswith(".img")]
     assert state["a"].values == numbered("before", 10) + numbered("after", 20)
 
@@ -333,7 +335,7 @@ def test_ours_merges_snapshot_and_journal(ours: Stage, monkeypatch: pytest.Monke
 # ---------------------------------------------------------------- corrupt records and snapshots
 
 
-def restarted(state: World, damage: Callable[[], None]) -> World:
+def restarted(state: ScriptedCluster, damage: Callable[[], None]) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.commit("a", *numbered("v", 10))
@@ -347,7 +349,7 @@ def restarted(state: World, damage: Callable[[], None]) -> World:
     return state
 
 
-def test_stock_applies_a_record_with_a_flipped_bit(stock: Stage, tmp_path: Path) -> None:
+def test_stock_applies_a_record_with_a_flipped_bit(stock: ClusterFactory, tmp_path: Path) -> None:
     def damage() -> None:
         path = tmp_path / "a" / "journal"
         data = path.read_bytes()
@@ -358,7 +360,7 @@ def test_stock_applies_a_record_with_a_flipped_bit(stock: Stage, tmp_path: Path)
     assert state["a"].values.count(b"v6") == 2
 
 
-def test_ours_rejects_record_with_flipped_bit(ours: Stage) -> None:
+def test_ours_rejects_record_with_flipped_bit(ours: ClusterFactory) -> None:
     state = ours("a")
 
     def damage() -> None:
@@ -371,7 +373,7 @@ def test_ours_rejects_record_with_flipped_bit(ours: Stage) -> None:
         restarted(state, damage)
 
 
-def test_ours_rejects_flipped_bit_anywhere(ours: Stage) -> None:
+def test_ours_rejects_flipped_bit_anywhere(ours: ClusterFactory) -> None:
     """Synced data (term, vote, entries, frames, padding) is either recovered intact or rejected."""
     state = ours("abc").boot()
     state.leader()
@@ -395,7 +397,7 @@ def test_ours_rejects_flipped_bit_anywhere(ours: Stage) -> None:
     assert refused == len(range(0, len(data), 11)) > 200
 
 
-def test_stock_leads_with_empty_state_after_corrupt_snapshot(stock: Stage, tmp_path: Path) -> None:
+def test_stock_leads_with_empty_state_after_corrupt_snapshot(stock: ClusterFactory, tmp_path: Path) -> None:
     state = restarted(
         stock("a", files=True, compacted=True),
         lambda: (tmp_path / "a" / "dump").write_bytes(b"\x00" * 100) and None,
@@ -405,7 +407,7 @@ def test_stock_leads_with_empty_state_after_corrupt_snapshot(stock: Stage, tmp_p
 
 
 @pytest.mark.parametrize("place", [0.01, 0.3, 0.5, 0.7, 0.99])
-def test_ours_rejects_corrupt_snapshot(ours: Stage, place: float) -> None:
+def test_ours_rejects_corrupt_snapshot(ours: ClusterFactory, place: float) -> None:
     state = ours("a", compacted=True)
     with pytest.raises(CorruptError, match="remove"):
         restarted(state, lambda: flip(state.knobs["disks"]["a"], ".img", place))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster
 
 # ---------------------------------------------------------------- no pre-vote
 
 
-def a_deaf_member(state: World) -> int:
+def one_way_partition(state: ScriptedCluster) -> int:
     """Return how much the term grows when c can send but not receive for 30 seconds."""
     state.boot()
     state.leader()
@@ -21,20 +21,20 @@ def a_deaf_member(state: World) -> int:
     return max(member.term for member in state.members.values()) - before
 
 
-def test_stock_one_way_partition_raises_term(stock: Stage) -> None:
-    assert a_deaf_member(stock("abc")) > 10
+def test_stock_one_way_partition_raises_term(stock: ClusterFactory) -> None:
+    assert one_way_partition(stock("abc")) > 10
 
 
-def test_ours_one_way_partition_keeps_term(ours: Stage) -> None:
+def test_ours_one_way_partition_keeps_term(ours: ClusterFactory) -> None:
     state = ours("abc")
-    assert a_deaf_member(state) == 0
+    assert one_way_partition(state) == 0
     assert state["a"].leads
 
 
 # ---------------------------------------------------------------- duplicate votes
 
 
-def the_same_vote_three_times(state: World) -> World:
+def the_same_vote_three_times(state: ScriptedCluster) -> ScriptedCluster:
     """Of five members only b receives a's vote request, and b's replies are delivered three times."""
     state.boot()
     state.block("a", "cde")
@@ -51,11 +51,11 @@ def the_same_vote_three_times(state: World) -> World:
     return state
 
 
-def test_stock_two_of_five_elect_a_leader(stock: Stage) -> None:
+def test_stock_two_of_five_elect_a_leader(stock: ClusterFactory) -> None:
     assert the_same_vote_three_times(stock("abcde"))["a"].leads
 
 
-def test_ours_a_vote_counts_once(ours: Stage) -> None:
+def test_ours_a_vote_counts_once(ours: ClusterFactory) -> None:
     state = the_same_vote_three_times(ours("abcde"))
     assert any(message["type"] == "response_vote" for _, target, message in state.log if target == "a")
     assert not state["a"].leads
@@ -64,7 +64,7 @@ def test_ours_a_vote_counts_once(ours: Stage) -> None:
 # ---------------------------------------------------------------- stale reads
 
 
-def an_isolated_leader(state: World) -> World:
+def an_isolated_leader(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"old")
@@ -74,7 +74,7 @@ def an_isolated_leader(state: World) -> World:
     return state
 
 
-def test_stock_an_isolated_leader_serves_stale_reads_for_half_a_minute(stock: Stage) -> None:
+def test_stock_an_isolated_leader_serves_stale_reads_for_half_a_minute(stock: ClusterFactory) -> None:
     state = an_isolated_leader(stock("abc"))
     begin = state.now
     state.run(20)
@@ -83,7 +83,7 @@ def test_stock_an_isolated_leader_serves_stale_reads_for_half_a_minute(stock: St
     assert state.now - begin > 25
 
 
-def test_ours_isolated_leader_serves_no_reads(ours: Stage) -> None:
+def test_ours_isolated_leader_serves_no_reads(ours: ClusterFactory) -> None:
     state = ours("abc").boot()
     state.leader()
     state.commit("a", b"old")
@@ -97,7 +97,7 @@ def test_ours_isolated_leader_serves_no_reads(ours: Stage) -> None:
     assert answers == [None]
 
 
-def test_ours_read_with_quorum_succeeds(ours: Stage) -> None:
+def test_ours_read_with_quorum_succeeds(ours: ClusterFactory) -> None:
     """Control for the previous test: without the partition, the same read succeeds."""
     state = ours("abc").boot()
     state.leader()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster
 
 # ---------------------------------------------------------------- D: two changes at once
 
 
-def a_partitioned_leader_adds_two(state: World) -> World:
+def a_partitioned_leader_adds_two(state: ScriptedCluster) -> ScriptedCluster:
     """a is partitioned from b and c, and adds d and e, which only it can reach. Both sides try to write."""
     state.boot()
     assert state.leader() == "a"
@@ -29,7 +29,7 @@ def a_partitioned_leader_adds_two(state: World) -> World:
     return state
 
 
-def test_stock_two_leaders_acknowledge(stock: Stage) -> None:
+def test_stock_two_leaders_acknowledge(stock: ClusterFactory) -> None:
     state = a_partitioned_leader_adds_two(stock("abc", arguments={"d": "abce", "e": "abcd"}))
     assert state["a"].leads
     assert state["b"].leads
@@ -38,14 +38,14 @@ def test_stock_two_leaders_acknowledge(stock: Stage) -> None:
     assert b"left" not in state["b"].values
 
 
-def test_ours_one_side_acknowledges(ours: Stage) -> None:
+def test_ours_one_side_acknowledges(ours: ClusterFactory) -> None:
     state = a_partitioned_leader_adds_two(ours("abc"))
     assert not state["a"].leads
     assert b"right" in state.acked
     assert b"left" not in state.acked
 
 
-def test_ours_consecutive_changes_both_succeed(ours: Stage) -> None:
+def test_ours_consecutive_changes_both_succeed(ours: ClusterFactory) -> None:
     """Control for the previous test: with a quorum, the same two changes succeed in sequence."""
     state = ours("abc").boot()
     state.leader()
@@ -59,7 +59,7 @@ def test_ours_consecutive_changes_both_succeed(ours: Stage) -> None:
 # ---------------------------------------------------------------- membership after a restart
 
 
-def a_member_restarts_with_old_arguments(state: World) -> World:
+def a_member_restarts_with_old_arguments(state: ScriptedCluster) -> ScriptedCluster:
     """Long after d was added, b restarts in isolation with its original arguments."""
     state.boot()
     assert state.leader() == "a"
@@ -74,13 +74,13 @@ def a_member_restarts_with_old_arguments(state: World) -> World:
     return state
 
 
-def test_stock_forgets_membership(stock: Stage) -> None:
+def test_stock_forgets_membership(stock: ClusterFactory) -> None:
     state = a_member_restarts_with_old_arguments(stock("abc", files=True, arguments={"d": "abc"}))
     assert state["b"].last_index >= 4
     assert state["b"].voters == set("abc")
 
 
-def test_ours_restores_membership_from_log(ours: Stage) -> None:
+def test_ours_restores_membership_from_log(ours: ClusterFactory) -> None:
     state = a_member_restarts_with_old_arguments(ours("abc"))
     assert state["b"].voters == set("abcd")
 
@@ -88,7 +88,7 @@ def test_ours_restores_membership_from_log(ours: Stage) -> None:
 # ---------------------------------------------------------------- no learners
 
 
-def a_lone_leader_adds_somebody_unreachable(state: World) -> World:
+def sole_leader_adds_unreachable_member(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"before")
@@ -99,14 +99,14 @@ def a_lone_leader_adds_somebody_unreachable(state: World) -> World:
     return state
 
 
-def test_stock_loses_quorum_permanently(stock: Stage) -> None:
-    state = a_lone_leader_adds_somebody_unreachable(stock("a"))
+def test_stock_loses_quorum_permanently(stock: ClusterFactory) -> None:
+    state = sole_leader_adds_unreachable_member(stock("a"))
     assert not state["a"].leads
     assert b"after" not in state.acked
 
 
-def test_ours_keeps_leadership(ours: Stage) -> None:
-    state = a_lone_leader_adds_somebody_unreachable(ours("a"))
+def test_ours_keeps_leadership(ours: ClusterFactory) -> None:
+    state = sole_leader_adds_unreachable_member(ours("a"))
     assert state["a"].leads
     assert b"after" in state.acked
     assert state["a"].voters == {"a"}
@@ -118,7 +118,7 @@ def test_ours_keeps_leadership(ours: Stage) -> None:
 # ---------------------------------------------------------------- a late reply from a removed member
 
 
-def a_late_answer_of_a_removed_member(state: World) -> World:
+def late_reply_from_removed_member(state: ScriptedCluster) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.commit("a", b"x")
@@ -128,12 +128,12 @@ def a_late_answer_of_a_removed_member(state: World) -> World:
     return state
 
 
-def test_stock_fails_on_reply_from_removed_member(stock: Stage) -> None:
-    state = a_late_answer_of_a_removed_member(stock("abc"))
+def test_stock_fails_on_reply_from_removed_member(stock: ClusterFactory) -> None:
+    state = late_reply_from_removed_member(stock("abc"))
     assert isinstance(state["a"].failure, KeyError)
 
 
-def test_ours_ignores_reply_from_removed_member(ours: Stage) -> None:
-    state = a_late_answer_of_a_removed_member(ours("abc"))
+def test_ours_ignores_reply_from_removed_member(ours: ClusterFactory) -> None:
+    state = late_reply_from_removed_member(ours("abc"))
     assert state["a"].failure is None
     state.commit("a", b"y")

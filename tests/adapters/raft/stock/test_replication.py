@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.adapters.raft.consensus.state import SafetyError
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import Message, World, numbered
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import Message, ScriptedCluster, numbered
 
 # ---------------------------------------------------------------- A: SUCCESS while a snapshot arrives
 
 
-def a_deposed_leader_gets_a_snapshot(state: World) -> set[bytes]:
+def a_deposed_leader_gets_a_snapshot(state: ScriptedCluster) -> set[bytes]:
     """Return every value that appears in a's state while it slowly catches up by snapshot.
 
     a was partitioned with five unreplicated writes while b took over and compacted its log.
@@ -42,13 +42,13 @@ def a_deposed_leader_gets_a_snapshot(state: World) -> set[bytes]:
     return seen
 
 
-def test_stock_acknowledges_writes_that_the_snapshot_erases(stock: Stage) -> None:
+def test_stock_acknowledges_writes_that_the_snapshot_erases(stock: ClusterFactory) -> None:
     state = stock("abc", chunk_bytes=64)
     assert a_deposed_leader_gets_a_snapshot(state) >= set(numbered("orphan", 5))
     assert state.lost("a") == state.lost("b") == numbered("orphan", 5)
 
 
-def test_ours_acknowledges_no_erased_writes(ours: Stage) -> None:
+def test_ours_acknowledges_no_erased_writes(ours: ClusterFactory) -> None:
     state = ours("abc", chunk_bytes=64)
     assert not a_deposed_leader_gets_a_snapshot(state) & set(numbered("orphan", 5))
     assert any(state.cast.is_snapshot(message) for _, _, message in state.log)
@@ -59,7 +59,7 @@ def test_ours_acknowledges_no_erased_writes(ours: Stage) -> None:
 # ---------------------------------------------------------------- B: acknowledged entries are truncated
 
 
-def two_refusals_in_flight(state: World, *, flap: bool) -> World:
+def two_rejections_in_flight(state: ScriptedCluster, *, flap: bool) -> ScriptedCluster:
     """b rejects two heartbeats in a row, so a sends the missing entries twice.
 
     c is offline meanwhile. Then a crashes and c returns.
@@ -98,14 +98,14 @@ def two_refusals_in_flight(state: World, *, flap: bool) -> World:
 
 
 @pytest.mark.parametrize("flap", [True, False])
-def test_stock_truncates_acknowledged_entries(stock: Stage, flap: bool) -> None:
-    state = two_refusals_in_flight(stock("abc", batch=70), flap=flap)
+def test_stock_truncates_acknowledged_entries(stock: ClusterFactory, flap: bool) -> None:
+    state = two_rejections_in_flight(stock("abc", batch=70), flap=flap)
     assert len(state.lost("b")) >= 5
 
 
 @pytest.mark.parametrize("flap", [True, False])
-def test_ours_keeps_acknowledged_entries(ours: Stage, flap: bool) -> None:
-    state = two_refusals_in_flight(ours("abc", batch=7), flap=flap)
+def test_ours_keeps_acknowledged_entries(ours: ClusterFactory, flap: bool) -> None:
+    state = two_rejections_in_flight(ours("abc", batch=7), flap=flap)
     if not flap:
         errors = [
             m for s, _, m in state.log if s == "b" and m["type"] == "next_node_idx" and not m["success"]
@@ -114,7 +114,7 @@ def test_ours_keeps_acknowledged_entries(ours: Stage, flap: bool) -> None:
     assert state.lost("b") == state.lost("c") == []
 
 
-def an_old_message_arrives_again(state: World) -> World:
+def an_old_message_arrives_again(state: ScriptedCluster) -> ScriptedCluster:
     """b receives the first write's message again after all ten are acknowledged, then a crashes.
 
     A second connection or a retransmission can cause this. c is offline throughout.
@@ -138,11 +138,11 @@ def an_old_message_arrives_again(state: World) -> World:
     return state
 
 
-def test_stock_truncates_log_on_old_message(stock: Stage) -> None:
+def test_stock_truncates_log_on_old_message(stock: ClusterFactory) -> None:
     assert an_old_message_arrives_again(stock("abc")).lost("c") == numbered("v", 10)[1:]
 
 
-def test_ours_keeps_log_on_old_message(ours: Stage) -> None:
+def test_ours_keeps_log_on_old_message(ours: ClusterFactory) -> None:
     state = an_old_message_arrives_again(ours("abc"))
     assert state.lost("b") == state.lost("c") == []
 
@@ -150,7 +150,7 @@ def test_ours_keeps_log_on_old_message(ours: Stage) -> None:
 # ---------------------------------------------------------------- C: a snapshot that did not load is acknowledged
 
 
-def a_spoiled_snapshot(state: World) -> World:
+def corrupt_snapshot_transfer(state: ScriptedCluster) -> ScriptedCluster:
     """Like A, but with more uncommitted entries than new ones, and c is partitioned later.
 
     The snapshot is corrupted in transit, after which a and the leader can reach only each other.
@@ -178,14 +178,14 @@ def a_spoiled_snapshot(state: World) -> World:
     return state
 
 
-def test_stock_counts_a_member_that_could_not_load_the_snapshot(stock: Stage) -> None:
-    state = a_spoiled_snapshot(stock("abc"))
+def test_stock_counts_a_member_that_could_not_load_the_snapshot(stock: ClusterFactory) -> None:
+    state = corrupt_snapshot_transfer(stock("abc"))
     assert b"precious" in state.acked
     assert b"precious" not in state["a"].values + state["c"].values
 
 
-def test_ours_acknowledges_a_snapshot_only_when_it_is_loaded(ours: Stage) -> None:
-    state = a_spoiled_snapshot(ours("abc"))
+def test_ours_acknowledges_a_snapshot_only_when_it_is_loaded(ours: ClusterFactory) -> None:
+    state = corrupt_snapshot_transfer(ours("abc"))
     assert any(state.cast.is_snapshot(message) for _, _, message in state.log)
     assert b"precious" not in state.acked
     assert frozenset("ab") not in state.connected
@@ -200,7 +200,7 @@ def test_ours_acknowledges_a_snapshot_only_when_it_is_loaded(ours: Stage) -> Non
 # ---------------------------------------------------------------- replies without a term
 
 
-def an_answer_of_an_earlier_leadership(state: World) -> World:
+def reply_from_earlier_term(state: ScriptedCluster) -> ScriptedCluster:
     """The leader a receives a reply that was sent to an earlier leader with a longer log."""
     state.boot()
     assert state.leader() == "a"
@@ -209,8 +209,8 @@ def an_answer_of_an_earlier_leadership(state: World) -> World:
     return state
 
 
-def test_stock_accepts_stale_reply(stock: Stage) -> None:
-    state = an_answer_of_an_earlier_leadership(stock("abc"))
+def test_stock_accepts_stale_reply(stock: ClusterFactory) -> None:
+    state = reply_from_earlier_term(stock("abc"))
     assert state["a"].matched("b") == 98 > state["a"].last_index
     # Every new entry now counts as replicated to b, which is unreachable.
     state.disconnect("a", "b")
@@ -220,14 +220,14 @@ def test_stock_accepts_stale_reply(stock: Stage) -> None:
     assert b"nowhere else" in state.acked
 
 
-def test_ours_ignores_stale_reply(ours: Stage) -> None:
-    state = an_answer_of_an_earlier_leadership(ours("abc"))
+def test_ours_ignores_stale_reply(ours: ClusterFactory) -> None:
+    state = reply_from_earlier_term(ours("abc"))
     assert state["a"].matched("b") <= state["a"].last_index
     assert state["a"].failure is None
     state.commit("a", b"y")
 
 
-def test_ours_stops_on_impossible_reply_in_current_term(ours: Stage) -> None:
+def test_ours_stops_on_impossible_reply_in_current_term(ours: ClusterFactory) -> None:
     state = ours("abc").boot()
     state.leader()
     state.commit("a", b"x")
@@ -238,7 +238,7 @@ def test_ours_stops_on_impossible_reply_in_current_term(ours: Stage) -> None:
 # ---------------------------------------------------------------- a large entry in chunks
 
 
-def an_entry_of_nearly_two_pieces(state: World, size: int) -> World:
+def entry_of_nearly_two_chunks(state: ScriptedCluster, size: int) -> ScriptedCluster:
     state.boot()
     assert state.leader() == "a"
     state.propose("a", b"x" * size)
@@ -252,8 +252,8 @@ def _sizes(batch: int) -> list[int]:
 
 
 @pytest.mark.parametrize("size", _sizes(4096))
-def test_stock_never_replicates_large_entry(stock: Stage, size: int) -> None:
-    state = an_entry_of_nearly_two_pieces(stock("abc", batch=4096), size)
+def test_stock_never_replicates_large_entry(stock: ClusterFactory, size: int) -> None:
+    state = entry_of_nearly_two_chunks(stock("abc", batch=4096), size)
 
     def finish(message: Message) -> bool:
         return message.get("transmission") == "finish"
@@ -264,8 +264,8 @@ def test_stock_never_replicates_large_entry(stock: Stage, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", _sizes(4096))
-def test_ours_replicates_large_entry(ours: Stage, size: int) -> None:
-    state = an_entry_of_nearly_two_pieces(ours("abc", batch=4096), size)
+def test_ours_replicates_large_entry(ours: ClusterFactory, size: int) -> None:
+    state = entry_of_nearly_two_chunks(ours("abc", batch=4096), size)
     assert state.acked == [b"x" * size]
     assert state.lost("b") == state.lost("c") == []
     assert all(member.failure is None for member in state.members.values())

@@ -19,8 +19,8 @@ from swarmpy.adapters.raft.storage.frames import CorruptError, crc32c
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.wire.codec import FrameError, unpack, unpack_body, unpack_frame
 from tests.adapters.raft.fakes import MemDisk
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster
 from tests.plugins.pickle_guard import PickleGuard
 
 EXPLODED: list[str] = []
@@ -43,7 +43,7 @@ def defused() -> None:
     EXPLODED.clear()
 
 
-def entry(state: World, command: bytes) -> dict[str, Any]:
+def entry(state: ScriptedCluster, command: bytes) -> dict[str, Any]:
     """Return an AppendEntries from b, the leader of term 9, with one committed entry."""
     return {
         "type": "append_entries", "term": 9, "commit_index": 2, "prevLogIdx": 1, "prevLogTerm": 0,
@@ -54,7 +54,7 @@ def entry(state: World, command: bytes) -> dict[str, Any]:
 # ---------------------------------------------------------------- stock
 
 
-def test_stock_unpickles_frames_from_any_client(stock: Stage) -> None:
+def test_stock_unpickles_frames_from_any_client(stock: ClusterFactory) -> None:
     connection = TcpConnection(poller=None)
     data = zlib.compress(BOMB)
     connection._TcpConnection__readBuffer = struct.pack("i", len(data)) + data
@@ -62,7 +62,7 @@ def test_stock_unpickles_frames_from_any_client(stock: Stage) -> None:
     assert EXPLODED
 
 
-def test_stock_unpickles_term_and_vote_file(stock: Stage, tmp_path: Path) -> None:
+def test_stock_unpickles_term_and_vote_file(stock: ClusterFactory, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "journal.meta").write_bytes(BOMB)
     state = stock("abc", files=True)
@@ -71,7 +71,7 @@ def test_stock_unpickles_term_and_vote_file(stock: Stage, tmp_path: Path) -> Non
     assert EXPLODED
 
 
-def test_stock_unpickles_snapshot_file(stock: Stage, tmp_path: Path) -> None:
+def test_stock_unpickles_snapshot_file(stock: ClusterFactory, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "dump").write_bytes(gzip.compress(BOMB, mtime=0))
     state = stock("abc", files=True)
@@ -79,7 +79,7 @@ def test_stock_unpickles_snapshot_file(stock: Stage, tmp_path: Path) -> None:
     assert EXPLODED
 
 
-def test_stock_unpickles_received_snapshot(stock: Stage) -> None:
+def test_stock_unpickles_received_snapshot(stock: ClusterFactory) -> None:
     state = stock("abc").boot()
     data = gzip.compress(BOMB, mtime=0)
     for piece in ((data, True, False), (b"", False, True)):
@@ -88,14 +88,14 @@ def test_stock_unpickles_received_snapshot(stock: Stage) -> None:
 
 
 @pytest.mark.parametrize("kind", [b"\x00", b"\x02", b"\x03"], ids=["regular", "membership", "version"])
-def test_stock_unpickles_commands(stock: Stage, kind: bytes) -> None:
+def test_stock_unpickles_commands(stock: ClusterFactory, kind: bytes) -> None:
     state = stock("abc").boot()
     state["a"].receive("b", entry(state, kind + BOMB))
     state["a"].tick()
     assert EXPLODED
 
 
-def test_stock_unpickles_a_large_entry(stock: Stage) -> None:
+def test_stock_unpickles_a_large_entry(stock: ClusterFactory) -> None:
     state = stock("abc").boot()
     message = entry(state, b"")
     del message["entries"]
@@ -134,7 +134,9 @@ def test_ours_rejects_fields_that_carried_pickles() -> None:
 
 
 @pytest.mark.parametrize("suffix", [".log", ".img"])
-def test_ours_rejects_pickled_files(ours: Stage, suffix: str, unexploded: Callable[[], bool]) -> None:
+def test_ours_rejects_pickled_files(
+    ours: ClusterFactory, suffix: str, unexploded: Callable[[], bool]
+) -> None:
     state = ours("a").boot()
     state.leader()
     state.commit("a", b"x")
@@ -147,7 +149,7 @@ def test_ours_rejects_pickled_files(ours: Stage, suffix: str, unexploded: Callab
     assert unexploded()
 
 
-def test_ours_rejects_pickled_snapshot(ours: Stage, unexploded: Callable[[], bool]) -> None:
+def test_ours_rejects_pickled_snapshot(ours: ClusterFactory, unexploded: Callable[[], bool]) -> None:
     state = ours("abc").boot()
     for blob in (BOMB, gzip.compress(BOMB, mtime=0), bytes(Snapshot(7, 3, Membership(), BOMB).to_blob())):
         state.connect("a", "b")
@@ -162,7 +164,9 @@ def test_ours_rejects_pickled_snapshot(ours: Stage, unexploded: Callable[[], boo
 
 
 @pytest.mark.parametrize("kind", [b"\x00", b"\x01", b"\x02"], ids=["regular", "no-op", "membership"])
-def test_ours_never_unpickles_commands(ours: Stage, kind: bytes, unexploded: Callable[[], bool]) -> None:
+def test_ours_never_unpickles_commands(
+    ours: ClusterFactory, kind: bytes, unexploded: Callable[[], bool]
+) -> None:
     state = ours("abc").boot()
     state["a"].receive("b", {
         "type": "append_entries", "term": 9, "commit_index": 3, "prevLogIdx": 2, "prevLogTerm": 1,

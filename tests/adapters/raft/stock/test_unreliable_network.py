@@ -11,13 +11,13 @@ import random
 
 import pytest
 
-from tests.adapters.raft.fakes import ListMachine
+from tests.adapters.raft.fakes import ListStateMachine
 from tests.adapters.raft.stock import ours as cast
-from tests.adapters.raft.stock.conftest import Stage
-from tests.adapters.raft.stock.harness import World
+from tests.adapters.raft.stock.conftest import ClusterFactory
+from tests.adapters.raft.stock.harness import ScriptedCluster
 
 
-class Chance:
+class SeededRandomValues:
     """Replaces the members' fixed random values with seeded ones."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -28,7 +28,7 @@ class Chance:
 
 
 class Chaos:
-    def __init__(self, state: World, rng: random.Random) -> None:
+    def __init__(self, state: ScriptedCluster, rng: random.Random) -> None:
         self.state, self.rng = state, rng
         self.repeats = rng.random() * 0.1
         self.losses = rng.choice([0.0, 0.0, 0.05])
@@ -39,7 +39,7 @@ class Chaos:
         self.down: set[str] = set()
         self.fresh = iter("fgh")
         self.proposed = 0
-        self.seen: dict[str, tuple[ListMachine, int, int]] = {}
+        self.seen: dict[str, tuple[ListStateMachine, int, int]] = {}
 
     # -------------------------------------------------- one step
 
@@ -132,7 +132,7 @@ class Chaos:
                 assert self.leaders.setdefault(member.term, name) == name, f"two lead term {member.term}"
             self.compare(name, member.machine)  # type: ignore[attr-defined]
 
-    def compare(self, name: str, machine: ListMachine) -> None:
+    def compare(self, name: str, machine: ListStateMachine) -> None:
         """Compare the member's newly applied entries with those that other members applied."""
         known, loads, seen = self.seen.get(name, (machine, 0, 0))
         begin = seen if (known, loads) == (machine, machine.loads) else 0
@@ -164,10 +164,10 @@ class Chaos:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_no_acknowledged_write_lost_and_no_divergence(
-    ours: Stage, monkeypatch: pytest.MonkeyPatch, seed: int
+    ours: ClusterFactory, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     rng = random.Random(seed)
-    monkeypatch.setattr(cast, "CHANCE", Chance(rng))
+    monkeypatch.setattr(cast, "RANDOM_VALUES", SeededRandomValues(rng))
     state = ours(
         "abcde"[: rng.choice([3, 3, 5])], batch=rng.choice([20, 200]), chunk_bytes=rng.choice([64, 4096])
     )
