@@ -265,7 +265,7 @@ async def serve(
         host_shutdown = await asyncio.to_thread(is_host_shutting_down)
         logger.info("stopping%s", ": host is shutting down" if host_shutdown else "; containers keep running")
         await api.stop()
-        await node.stop(machine=host_shutdown)
+        await node.stop(host_shutdown=host_shutdown)
         await deps.engine.close()
     return 0
 

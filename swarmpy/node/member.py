@@ -216,10 +216,10 @@ class ClusterMember:
             if await self._start_agent():
                 return
 
-    async def stop(self, *, machine: bool | None = None) -> None:
+    async def stop(self, *, host_shutdown: bool | None = None) -> None:
         """Stop all components, leaving containers running.
 
-        Unless `machine` is None, notify the leader of the stop and of whether the host is shutting
+        Unless `host_shutdown` is None, notify the leader of the stop and of whether the host is shutting
         down.
         """
         current = asyncio.current_task()
@@ -229,8 +229,8 @@ class ClusterMember:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._renewal.stop()
         await self._agent.stop()
-        if machine is not None:
-            body = {"node_id": self.record.node_id, "machine": machine}
+        if host_shutdown is not None:
+            body = {"node_id": self.record.node_id, "machine": host_shutdown}
             await self._leader.notify("node.ends", body, timeout=SHUTDOWN_NOTICE_TIMEOUT)
         await self._deps.disk.run_blocking(_noop)  # flush pending writes before any wipe
         if self._manager is not None:

@@ -113,10 +113,10 @@ class Node:
         if not await self._resume():
             self._resume_task = asyncio.create_task(self._retry_resume(), name="membership")
 
-    async def stop(self, *, machine: bool = False) -> None:
+    async def stop(self, *, host_shutdown: bool = False) -> None:
         """Stop the node, leaving containers and state in place.
 
-        Notifies the leader. Unless `machine` signals a host shutdown, the leader expects a restart and
+        Notifies the leader. Unless `host_shutdown` signals a host shutdown, the leader expects a restart and
         waits longer than usual before marking the node down.
         """
         for task in (self._join_task, self._resume_task):
@@ -124,7 +124,7 @@ class Node:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
         if self._member is not None:
-            await self._member.stop(machine=machine)
+            await self._member.stop(host_shutdown=host_shutdown)
 
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""
@@ -355,7 +355,7 @@ class Node:
         async with self._lock:
             previous = self._member
             if previous is not None:
-                await previous.stop(machine=False)
+                await previous.stop(host_shutdown=False)
         while previous is not None and self._member is previous:  # retry on transient disk errors
             async with self._lock:
                 await self._resume(current_address)

@@ -148,8 +148,10 @@ def churn(cluster: Cluster, end: float, figures: list[tuple[float, float]]) -> N
         ran = time.monotonic()
         cluster.swarmpy("service", "rm", name, seconds=CHURN_TIMEOUT)
         wait_until(
-            lambda: not nodes_running(cluster, name), CHURN_TIMEOUT, f"the containers of {name} are gone"
-        )  # noqa: B023 - called immediately
+            lambda name=name: not nodes_running(cluster, name),
+            CHURN_TIMEOUT,
+            f"the containers of {name} are gone",
+        )
         figures.append((ran - started, time.monotonic() - ran))
 
 

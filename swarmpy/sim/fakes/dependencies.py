@@ -139,8 +139,8 @@ class SimDependencies:
         """Create the Raft log under `raft/`."""
         log = RaftLog(
             member_id, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
-            bootstrap_members=(RaftMember(member_id, address),) if bootstrap else None, settings=self._settings,
-            snapshot_disk=self._bulk_disk, on_empty_disk=on_empty_log,
+            bootstrap_members=(RaftMember(member_id, address),) if bootstrap else None,
+            settings=self._settings, snapshot_disk=self._bulk_disk, on_empty_disk=on_empty_log,
         )  # fmt: skip
         self._on_log_created(self._machine, member_id, log, machine)
         return log

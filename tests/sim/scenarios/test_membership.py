@@ -443,7 +443,7 @@ def test_host_shutdown_marks_node_down_immediately() -> None:
         lost, node = cluster.operator.node_of(box), box.program_state["node"]
 
         async def shut_down() -> str:
-            await node.stop(machine=True)
+            await node.stop(host_shutdown=True)
             return ""
 
         await cluster.operator.run_on(box, shut_down(), "shuts down")
