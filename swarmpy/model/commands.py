@@ -243,6 +243,51 @@ class DaemonStopping(Command, frozen=True, kw_only=True, tag="daemon-ends"):
     host_shutdown: bool = msgspec.field(default=False, name="machine")
 
 
+class HoldVolume(Command, frozen=True, kw_only=True, tag="hold-volume"):
+    """Take a lease on a node's volume for `ttl` ns. Its tasks are stopped and their slots wait.
+
+    `holder` is a random ID. `reason` is a noun phrase for messages, such as "a move to node w2". Set `renew`
+    to extend the lease: that is refused once it has lapsed, because tasks may have written since.
+    """
+
+    name: str
+    node_id: str
+    holder: str
+    ttl: int
+    reason: str = ""
+    renew: bool = False
+
+
+class ReleaseVolume(Command, frozen=True, kw_only=True, tag="release-volume"):
+    """End the leases of `holder` on a node's volumes. Without `moved_to`, leases that it lost are skipped.
+
+    With `moved_to` (a node ID) this commits a move: the volumes' users prefer that node from now on, and the
+    holder's leases there end too. That is refused unless the holder still has every lease.
+    """
+
+    names: tuple[str, ...]
+    node_id: str
+    holder: str
+    moved_to: str = ""
+
+
+class RecordVolume(Command, frozen=True, kw_only=True, tag="record-volume"):
+    """Record that a node's volume was filled by an import, so that services that mount it prefer the node."""
+
+    name: str
+    node_id: str
+
+
+class ForgetVolume(Command, frozen=True, kw_only=True, tag="forget-volume"):
+    """Drop the record of a node's volume. Refused while a task uses it, or anyone but `holder` holds it."""
+
+    name: str
+    node_id: str
+    holder: str = ""
+
+
+VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume
+
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer
 
 NodeCommand = (
@@ -271,6 +316,7 @@ AnyCommand = (
     | RemoveFile
     | NetworkCommand
     | NodeCommand
+    | VolumeCommand
 )
 
 

@@ -48,6 +48,11 @@ def derive_ids(count: int, *parts: str | int) -> list[str]:
     return [digits[start : start + ID_LENGTH] for start in range(0, len(digits), ID_LENGTH)]
 
 
+def volume_id(name: str, node_id: str) -> str:
+    """Return the ID of the object for the volume `name` on a node."""
+    return derive_id("volume", name, node_id)
+
+
 def raft_member_id(node_id: str, generation: int) -> str:
     """Return the Raft member ID for a node's `generation`-th membership, counting from 0.
 

@@ -12,7 +12,17 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Config, Network, Node, Object, Secret, Service, StandaloneContainer, Task
+from swarmpy.model.objects import (
+    Config,
+    Network,
+    Node,
+    Object,
+    Secret,
+    Service,
+    StandaloneContainer,
+    Task,
+    Volume,
+)
 from swarmpy.model.specs import TaskTemplate
 
 T = TypeVar("T", bound=Object)
@@ -78,7 +88,7 @@ def _by_network(item: Task | StandaloneContainer) -> tuple[str, ...]:
     return tuple([network.network_id for network in item.networks]) if item.networks else ()
 
 
-def _by_node(item: Task | StandaloneContainer) -> tuple[str, ...]:
+def _by_node(item: Task | StandaloneContainer | Volume) -> tuple[str, ...]:
     return (item.node_id,) if item.node_id else ()
 
 
@@ -138,8 +148,20 @@ CONFIG: Kind[Config] = Kind(
     events=_ALL_EVENTS,
     revision=lambda item: item.revision,
 )
+VOLUME: Kind[Volume] = Kind(
+    "volume",
+    Volume,
+    lambda item: item.name,
+    indexes={
+        "copies": lambda item: (item.name,),  # a name is unique only within a node
+        "node": _by_node,
+        "user": lambda item: tuple(user.name for user in (*item.users, *item.left_by)),
+        "held": lambda item: ("",) if item.hold else (),
+    },
+    redacted=("options",),  # those of a CIFS share include its password
+)
 
 REGISTRY: dict[str, Kind[Any]] = {
-    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG)
+    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME)
 }
 """By name, in the order in which snapshots store them."""

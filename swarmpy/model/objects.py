@@ -348,6 +348,10 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     job: str = ""
     """The mode of its service if that is a job. A job's task is stored with the desired state RUNNING, which
     the API shows as "complete"."""
+    volumes_recorded: bool = False
+    """Whether the task has run and its named volumes were entered in `Volume` objects."""
+    after_hold: bool = False
+    """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
 
     @property
     def slot_key(self) -> int | str:
@@ -413,7 +417,53 @@ class Config(StoredFile, frozen=True, kw_only=True, tag="config"):
     """A config. The API returns its data."""
 
 
-AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config
+class VolumeUser(StrictStruct, frozen=True, order=True, gc=False):
+    """A slot that keeps data in a volume. `slot` is its key, or 0 in the global modes.
+
+    `service` is a name, so that the data is found again after the service is removed and created again.
+    """
+
+    service: str
+    slot: int = 0
+
+    @property
+    def name(self) -> str:
+        """SERVICE.SLOT, or SERVICE in the global modes."""
+        return f"{self.service}.{self.slot}" if self.slot else self.service
+
+
+class VolumeHold(StrictStruct, frozen=True, gc=False):
+    """A lease that keeps tasks off a volume until it is released or `until` (cluster time, ns)."""
+
+    holder: str
+    until: int
+    reason: str = ""
+
+
+class Volume(Object, frozen=True, kw_only=True, tag="volume"):
+    """What the cluster knows about a named volume on one node. The Engine knows whether it still exists."""
+
+    name: str
+    node_id: str
+    node_name: str = ""
+    """The node's hostname, for messages after the node is removed."""
+    driver: str = "local"
+    options: dict[str, str] = {}
+    """The driver options of its first use. The Engine ignores those of later mounts."""
+    users: tuple[VolumeUser, ...] = ()
+    """The slots whose current data it holds, sorted. Shared storage has none."""
+    left_by: tuple[VolumeUser, ...] = ()
+    """The slots that went on to run on another node without this data, sorted."""
+    moved_to: str = ""
+    """ID of the node that the data was moved to, which makes this a stale copy."""
+    unclaimed: bool = False
+    """Whether it was imported or moved here and no task has used it yet."""
+    hold: VolumeHold | None = None
+    provisional: bool = False
+    """Whether the object exists only for its hold, and is deleted with it."""
+
+
+AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 
 

@@ -40,6 +40,7 @@ JOBS = Feature("jobs", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
+VOLUMES = Feature("volume affinity and volume commands", 1)
 
 
 def node_level(description: NodeDescription) -> int:
@@ -68,6 +69,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [*([JOBS] if spec.is_job else []), *used_by_template(spec.task_template)]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
+        case commands.HoldVolume() | commands.RecordVolume():
+            return [VOLUMES]
     return []
 
 

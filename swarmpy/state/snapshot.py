@@ -12,6 +12,7 @@ from typing import Any, Generic
 
 import msgspec
 
+from swarmpy.model.ids import volume_id
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.objects import (
     AnyObject,
@@ -24,6 +25,8 @@ from swarmpy.model.objects import (
     Service,
     StandaloneContainer,
     Task,
+    Volume,
+    VolumeUser,
     kind_of,
 )
 from swarmpy.state.changes import Batch, Change, Put
@@ -54,6 +57,7 @@ class ClusterState:
     standalone_containers: Table[StandaloneContainer] = field(default_factory=Table)
     secrets: Table[Secret] = field(default_factory=Table)
     configs: Table[Config] = field(default_factory=Table)
+    volumes: Table[Volume] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 
@@ -155,6 +159,34 @@ class ClusterState:
     def removed_services_with_tasks(self) -> list[str]:
         """Return the sorted IDs of removed services that still have tasks."""
         return sorted(self.indexes["task", "service"].keys() - self.services.rows.keys())
+
+    def volume_on(self, name: str, node_id: str) -> Volume | None:
+        """Return the volume `name` of a node."""
+        return self.volumes.get(volume_id(name, node_id))
+
+    def volumes_named(self, name: str) -> list[Volume]:
+        """Return the volumes called `name` on all nodes, sorted by ID."""
+        return self._volumes("copies", name)
+
+    def volumes_on(self, node_id: str) -> list[Volume]:
+        """Return a node's volumes, sorted by ID."""
+        return self._volumes("node", node_id)
+
+    def volumes_of(self, user: VolumeUser) -> list[Volume]:
+        """Return the volumes that a slot uses or has left behind, sorted by ID."""
+        return self._volumes("user", user.name)
+
+    def held_volumes(self) -> list[Volume]:
+        """Return the volumes with a hold, sorted by ID."""
+        return self._volumes("held", "")
+
+    def removed_nodes_with_volumes(self) -> list[str]:
+        """Return the sorted IDs of removed nodes that still have volumes on record."""
+        return sorted(key for key in self.indexes["volume", "node"] if key not in self.nodes)
+
+    def _volumes(self, index: str, key: str) -> list[Volume]:
+        rows = self.indexes["volume", index].get(key, _EMPTY)
+        return [rows[item] for item in sorted(rows)]
 
     def object(self, kind: str, key: str) -> AnyObject | None:
         """Return the object of `kind` whose ID is `key`, or None."""

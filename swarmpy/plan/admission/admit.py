@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from swarmpy.model import commands as c
 from swarmpy.plan import features
-from swarmpy.plan.admission import cluster, files, network, node, service, standalone, tasks
+from swarmpy.plan.admission import cluster, files, network, node, service, standalone, tasks, volume
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 
@@ -43,14 +43,24 @@ def _admit(
             return service.remove(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
             return _admit_network(now, state, command)
+        case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():
+            return volume.admit(now, state, command)
+        case c.InitCluster() | c.UpdateCluster() | c.AddPools():
+            return _admit_cluster(now, state, command)
+        case _:
+            return _admit_node(now, state, command, voters)
+
+
+def _admit_cluster(
+    now: int, state: ClusterState, command: c.InitCluster | c.UpdateCluster | c.AddPools
+) -> tuple[list[Change], c.Result]:
+    match command:
         case c.InitCluster():
             return cluster.init(now, state, command)
         case c.UpdateCluster():
             return cluster.update(now, state, command)
         case c.AddPools():
             return cluster.add_pools(now, state, command)
-        case _:
-            return _admit_node(now, state, command, voters)
 
 
 def _admit_file(

@@ -1,0 +1,57 @@
+"""Volume holds: stops the tasks of held volumes, and ends the leases that have expired.
+
+The scheduler keeps the replacements pending for as long as the hold exists.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.orchestrator.slots import Slot, build_slot, new_task, retire
+from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def end_hold(volume: Volume, how: str) -> Change:
+    """Return the change that removes the volume's hold."""
+    cause = f"the hold on volume {volume.name} {how}"
+    return (
+        Delete("volume", volume.id, cause) if volume.provisional else Put(replace(volume, hold=None), cause)
+    )
+
+
+def plan(now: int, state: ClusterState) -> Plan:
+    """End expired holds, and replace the live tasks that mount a held volume."""
+    changes: list[Change] = []
+    expiries: list[int] = []
+    stopping: dict[str, Task] = {}
+    for volume in state.held_volumes():
+        if volume.hold is None or volume.hold.until <= now:
+            changes.append(end_hold(volume, "expired"))
+            continue
+        expiries.append(volume.hold.until)
+        users = tasks_using(state, volume.name, volume.node_id)
+        stopping |= {task.id: task for task in users if task.desired <= TaskState.RUNNING}
+    for task in stopping.values():
+        cause = f"task {task.name} mounts a held volume"
+        if (service := state.services.get(task.service_id)) is not None:
+            siblings = (state.task_map_of(service.id) or {}).values()
+            slot = build_slot(task.slot_key, [item for item in siblings if item.slot_key == task.slot_key])
+            # The replacement comes first: if only a part of the plan is committed, the slot stays occupied.
+            if task is slot.live[-1] and all(item.id in stopping for item in slot.live):
+                changes.append(Put(_replacement(now, state, service, slot, task), cause))
+        changes.append(Put(retire(task, now), cause))
+    return Plan(tuple(changes), earliest(expiries))
+
+
+def _replacement(now: int, state: ClusterState, service: Service, slot: Slot, old: Task) -> Task:
+    """Like an update, a hold replaces a task whatever its restart policy, and uses up no attempt."""
+    task = new_task(
+        now, state, service, slot, origin="hold", desired=TaskState.READY, replaces=old.id,
+        not_before=old.not_before if old.not_before > now else 0,
+    )  # fmt: skip
+    return replace(task, after_hold=True)

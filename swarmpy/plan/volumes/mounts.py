@@ -1,0 +1,121 @@
+"""The named volumes that a task mounts, and whether their data is local to a node."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+
+from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.model.ids import ID_LENGTH, volume_id
+from swarmpy.model.lifecycle import holds_resources
+from swarmpy.model.objects import NodeDescription, Task, Volume, VolumeUser
+from swarmpy.model.specs import ContainerSpec, Mount, template_view
+from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
+from swarmpy.state.snapshot import ClusterState
+
+_NON_LOCAL_TYPES = frozenset(
+    {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
+    | {"ramfs", "tmpfs"}
+)
+"""File system types whose data is on another host, or is gone once the volume is unmounted."""
+
+
+@dataclass(frozen=True, slots=True)
+class NamedVolume:
+    """A named volume as a mount asks for it."""
+
+    name: str
+    driver: str
+    options: Mapping[str, str]
+
+
+def is_local(volume: NamedVolume | Volume) -> bool:
+    """Return whether the volume keeps its data on the node, in the Engine's directory, a bound one or a
+    block device.
+    """
+    options = volume.options
+    return not (
+        volume.driver != "local"
+        or options.get("type", "").removeprefix("fuse.") in _NON_LOCAL_TYPES
+        or any(option.startswith("addr=") for option in options.get("o", "").split(","))
+    )
+
+
+@lru_cache(maxsize=20_000)
+def volume_mounts(template: str) -> tuple[Mount, ...]:
+    """Return the mounts of named volumes in a task template (JSON), with their templates unexpanded."""
+    mounts = template_view(template).container.mounts
+    return tuple(mount for mount in mounts if mount.type in ("", "volume") and mount.source)
+
+
+def requested_volume(mount: Mount) -> NamedVolume:
+    """Return the volume that a mount asks for."""
+    config = mount.volume_options.driver_config if mount.volume_options else None
+    driver = config.name.removesuffix(":latest") if config else ""
+    return NamedVolume(mount.source, driver or "local", config.options if config else {})
+
+
+def task_volumes(state: ClusterState, task: Task, node_id: str) -> dict[str, NamedVolume]:
+    """Return the named volumes that the task mounts on a node, by name. A name that contains the task's ID
+    is omitted like an anonymous volume, because no later task mounts it.
+    """
+    mounts = volume_mounts(task.template)
+    if mounts and "{{" in task.template:
+        first, second = (_expand(state, task, node_id, letter * ID_LENGTH) for letter in "ab")
+        mounts = tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
+    return {mount.source: requested_volume(mount) for mount in mounts if mount.source}
+
+
+def _expand(state: ClusterState, task: Task, node_id: str, task_id: str) -> tuple[Mount, ...]:
+    node, service = state.nodes.get(node_id), state.services.get(task.service_id)
+    about = node.description if node else NodeDescription(hostname=node_name(state, node_id))
+    slot = str(task.slot or node_id)
+    context = TemplateContext(
+        task.service_id, task.service_name, task_id, f"{task.service_name}.{slot}.{task_id}", slot,
+        NodeContext(node_id, about.hostname, about.os or "linux", about.architecture),
+        service.view.labels if service else {},
+    )  # fmt: skip
+    try:
+        return expand_container(ContainerSpec(mounts=volume_mounts(task.template)), context).mounts
+    except TemplateError:
+        return ()  # the task fails without creating a container
+
+
+def user_of(task: Task) -> VolumeUser:
+    """Return the task's slot, as volumes record it."""
+    slot_key = task.slot_key
+    return VolumeUser(task.service_name, slot_key if isinstance(slot_key, int) else 0)
+
+
+def mounts_volume(state: ClusterState, task: Task, volume: Volume) -> bool:
+    """Return whether the task would mount the volume if it ran on the volume's node."""
+    return volume.name in task_volumes(state, task, volume.node_id)
+
+
+def tasks_using(state: ClusterState, name: str, node_id: str) -> list[Task]:
+    """Return the node's tasks that mount the volume and have not terminated, sorted by ID."""
+    return [
+        task
+        for task in state.tasks_on(node_id)
+        if holds_resources(task.status.state) and name in task_volumes(state, task, node_id)
+    ]
+
+
+def is_quiesced(state: ClusterState, name: str, node_id: str) -> bool:
+    """Return whether every task that mounts the node's volume has terminated."""
+    return not tasks_using(state, name, node_id)
+
+
+def node_name(state: ClusterState, node_id: str) -> str:
+    """Return a node's hostname. That of a removed node is known only from its volumes."""
+    if (node := state.nodes.get(node_id)) is not None:
+        return node.hostname
+    return next((volume.node_name for volume in state.volumes_on(node_id)), node_id)
+
+
+def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:
+    """Return a record of a plain local volume without users."""
+    return Volume(
+        id=volume_id(name, node_id), name=name, node_id=node_id, node_name=node_name(state, node_id)
+    )

@@ -1,0 +1,131 @@
+"""Preconditions of volume moves: what must move together, and where its users can run."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Node, Task, VolumeUser
+from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.scheduler.explain import evaluate_node
+from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
+from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
+from swarmpy.state.snapshot import ClusterState
+
+
+def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[str, ...]:
+    """Return `name` and every local volume on the node that is tied to it by a common user, sorted."""
+    found, queue = {name}, [name]
+    while queue:
+        for task in _next_tasks(state, [queue.pop()], node_id):
+            for other, requested in task_volumes(state, task, node_id).items():
+                volume = state.volume_on(other, node_id)
+                if other not in found and volume is not None and is_local(volume) and is_local(requested):
+                    found.add(other)
+                    queue.append(other)
+    return tuple(sorted(found))
+
+
+def check_move(state: ClusterState, name: str, source: str, target: str) -> None:
+    """Check that the volume and those that move with it can go from one node to another (both IDs), and that
+    their users can run there. Raises ClusterError.
+    """
+    node = state.nodes.get(target)
+    if node is None:
+        raise NotFound(f"node {target} not found")
+    if source == target:
+        raise InvalidArgument(f"volume {name} is already on node {node.hostname}: choose another node")
+    names = volumes_moving_with(state, name, source)
+    if obstacle := _obstacle(state, names, source, _node_info(state, node, [])):
+        raise FailedPrecondition(f"volume {name} cannot move to node {node.hostname}: {obstacle}")
+
+
+def drain_moves(state: ClusterState, node_id: str) -> list[tuple[tuple[str, ...], str]]:
+    """Return (volume names, target node ID) for the node's volumes that replicated services use.
+
+    Each group goes to the least loaded node that fits its users, preferably one without an old copy. Raises
+    FailedPrecondition if there is none.
+    """
+    moves: list[tuple[tuple[str, ...], str]] = []
+    arriving: dict[str, list[Task]] = {node.id: [] for node in state.nodes if node.id != node_id}
+    for volume in sorted(state.volumes_on(node_id), key=lambda item: item.name):
+        if any(volume.name in names for names, _ in moves) or not is_local(volume):
+            continue
+        if not any(user_of(task).slot for task in _next_tasks(state, [volume.name], node_id)):
+            continue
+        names = volumes_moving_with(state, volume.name, node_id)
+        target = _choose_target(state, names, node_id, arriving)
+        arriving[target] += _next_tasks(state, names, node_id)
+        moves.append((names, target))
+    return moves
+
+
+def _choose_target(
+    state: ClusterState, names: tuple[str, ...], source: str, arriving: dict[str, list[Task]]
+) -> str:
+    infos = [_node_info(state, state.nodes[key], tasks) for key, tasks in arriving.items()]
+    infos.sort(
+        key=lambda info: (any(state.volume_on(name, info.node.id) for name in names), info.active_tasks)
+    )
+    obstacles: list[str] = []
+    for info in infos:
+        if not (obstacle := _obstacle(state, names, source, info)):
+            return info.node.id
+        obstacles.append(f"{info.node.hostname}: {obstacle}")
+    raise FailedPrecondition(
+        f"no node can take volume {', '.join(names)} from node {node_name(state, source)} "
+        f"({'; '.join(obstacles[:3]) or 'there is no other node'})"
+    )
+
+
+def _node_info(state: ClusterState, node: Node, arriving: list[Task]) -> NodeInfo:
+    """Account for the node's tasks and `arriving`. A suspect node counts as ready, so that a leader change
+    does not fail a move.
+    """
+    if is_reachable(node):
+        node = replace(node, status=replace(node.status, state=NodeState.READY))
+    assigned = [replace(task, status=replace(task.status, state=TaskState.ASSIGNED)) for task in arriving]
+    return build_node_info(node, 0, [*state.tasks_on(node.id), *assigned])
+
+
+def _obstacle(state: ClusterState, names: Collection[str], source: str, info: NodeInfo) -> str:
+    """Return why the volumes cannot move to the node, or "". Adds their users to `info`."""
+    target = info.node
+    if not is_reachable(target):
+        return "the node is down; bring it back up, or choose another node"
+    for name in names:
+        if (volume := state.volume_on(name, source)) is not None and not is_local(volume):
+            return f"volume {name} keeps no data on node {node_name(state, source)}, so it needs no move"
+        if users := _next_tasks(state, [name], target.id):
+            return f"{user_of(users[0]).name} uses the volume {name} there; choose another node"
+    for task in _next_tasks(state, names, source):
+        user = user_of(task)
+        if not user.slot:
+            return f"the global service {user.name} uses it, and its tasks do not move; export and import it"
+        if task_volumes(state, task, source).keys() != task_volumes(state, task, target.id).keys():
+            return f"{user.name} mounts volumes with other names there; export and import it"
+        required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+        verdict = evaluate_node(state, required, info, task.service_id)
+        if not verdict.fits:
+            return f"{user.name} could not run there ({', '.join(verdict.reasons)}); {verdict.change}"
+        info.add_task(task, required)
+    return ""
+
+
+def _next_tasks(state: ClusterState, names: Collection[str], node_id: str) -> list[Task]:
+    """Return the task that each user of the node's volumes would get next, if that still mounts one."""
+    users: set[VolumeUser] = set()
+    for name in names:
+        volume = state.volume_on(name, node_id)
+        users.update(volume.users if volume else (), map(user_of, tasks_using(state, name, node_id)))
+    tasks = (
+        new_task(state.at, state, service, user.slot or node_id, origin="volume")
+        for user in sorted(users)
+        if (service := state.service_named(user.service)) is not None
+    )
+    return [task for task in tasks if not task_volumes(state, task, node_id).keys().isdisjoint(names)]
