@@ -1,6 +1,8 @@
-"""Node endpoints: list, inspect, update and remove."""
+"""Node endpoints: list, inspect, update, remove, and the progress of a drain."""
 
 from __future__ import annotations
+
+from dataclasses import asdict
 
 from aiohttp import web
 
@@ -11,6 +13,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
+from swarmpy.plan.drain_progress import departures
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
 _ROLES = tuple(role.api_name for role in Role)
@@ -29,6 +32,7 @@ class NodesApi:
             ("GET", "/nodes/{id}", self.inspect),
             ("POST", "/nodes/{id}/update", self.update),
             ("DELETE", "/nodes/{id}", self.remove),
+            ("GET", "/swarmpy/v1/nodes/{id}/progress", self.progress),
         ]
 
     async def list(self, request: web.Request) -> web.Response:
@@ -59,7 +63,9 @@ class NodesApi:
         return render.json_response(render.node(found, state.cluster, managers))
 
     async def update(self, request: web.Request) -> web.Response:
-        """POST /nodes/{id}/update. Replaces the whole spec."""
+        """POST /nodes/{id}/update. Replaces the whole spec. As in Docker the reply has no body, unless the
+        client asks for ?warnings=true.
+        """
         raw = normalize_keys(NodeSpec, await body.read_object(request))
         version = body.version_index(request, "node")
         text = compact_json(raw)
@@ -77,8 +83,25 @@ class NodesApi:
             version=version,
             spec=compact_json({**raw, "Role": role.lower(), "Availability": availability.lower()}),
         )
-        await self._context.submit(command)
+        result = await self._context.submit(command)
+        if body.loose_flag(request, "warnings"):
+            return render.json_response({"Warnings": list(result.warnings)})
         return web.Response()
+
+    async def progress(self, request: web.Request) -> web.Response:
+        """Report the tasks that are leaving a node, from one consistent cluster state."""
+        state = await self._context.control().read_state()
+        node = lookup.node(state, request.match_info["id"])
+        return render.json_response(
+            {
+                "id": node.id,
+                "name": node.hostname,
+                "state": node.status.state.api_name,
+                "availability": node.view.availability,
+                "role_pending": node.role.api_name != node.view.role,
+                "tasks": [asdict(item) for item in departures(state, node)],
+            }
+        )
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /nodes/{id}."""

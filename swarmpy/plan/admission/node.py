@@ -25,6 +25,7 @@ from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import require_cluster, require_node
+from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.liveness import RESTART_GRACE, extended_timeout
 from swarmpy.state.changes import Change, Delete, Put
@@ -123,9 +124,8 @@ def update(
         features.check_manager(state, node)
         _check_listen_port(state, node, "rejoin the node with a different --listen-addr")
     requested_at = node.role_requested_at if spec.role == node.view.role else now
-    return [Put(replace(node, spec=command.spec, role_requested_at=requested_at), "node update")], Result(
-        id=node.id
-    )
+    updated = replace(node, spec=command.spec, role_requested_at=requested_at)
+    return [Put(updated, "node update")], Result(id=node.id, warnings=node_warnings(state, node, updated))
 
 
 def _validate(spec: NodeSpec) -> None:

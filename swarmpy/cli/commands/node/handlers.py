@@ -132,9 +132,11 @@ def ps(parsed: ParsedArgs) -> int:
 
 
 def _update_node(client: Client, node: dict[str, Any]) -> None:
-    """Write back a node's spec, conditional on the version that was read."""
-    query = {"version": str(node["Version"]["Index"])}
-    client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
+    """Write back a node's spec, conditional on the version that was read. Warnings go to stderr."""
+    query = {"version": str(node["Version"]["Index"]), "warnings": "true"}
+    response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
+    for warning in (response or {}).get("Warnings") or []:
+        warn(escape_control(f"Warning: {warning}"))
 
 
 def update(parsed: ParsedArgs) -> int:
@@ -163,6 +165,10 @@ def update(parsed: ParsedArgs) -> int:
     spec["Labels"] = labels
     _update_node(client, node)
     echo(parsed.args[0])
+    if parsed.get_bool("wait"):
+        from swarmpy.cli.commands.node.progress import wait_for_node
+
+        wait_for_node(client, node["ID"], spec["Availability"])
     return 0
 
 

@@ -1,0 +1,66 @@
+"""Warnings for node updates that are admitted, but have consequences that the user may not expect."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import Availability, Role, TaskState, holds_resources
+from swarmpy.model.objects import Node, Task
+from swarmpy.plan.nodes import availability
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.scheduler import capacity, constraints
+from swarmpy.state.snapshot import ClusterState
+
+Check = Callable[[ClusterState, Node, Node], Iterable[str]]
+"""Takes the state before the change, the stored node, and the new one with the role that it will get."""
+
+
+def displaced_tasks(state: ClusterState, node: Node) -> list[Task]:
+    """Return the live tasks that must leave the updated `node` for its availability, labels or role."""
+    mode = availability(node)
+    drained = mode == Availability.DRAIN
+    return [
+        task for task in state.tasks_on(node.id)
+        if task.desired <= TaskState.RUNNING and holds_resources(task.status.state)
+        and task.service_id in state.services
+        and mode != Availability.PAUSE
+        and (drained or not constraints.node_matches(task.view.placement.constraints, node))
+    ]  # fmt: skip
+
+
+def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
+    """Warn about replicas that will stop without a replacement. Each service is estimated on its own."""
+    by_service: dict[str, list[Task]] = {}
+    for task in displaced_tasks(state, new):
+        if isinstance(task.slot_key, int):
+            by_service.setdefault(task.service_id, []).append(task)
+    nodes = [new if node.id == new.id else node for node in state.nodes] if by_service else []
+    for tasks in sorted(by_service.values(), key=lambda items: items[0].service_name):
+        service = state.services[tasks[0].service_id]
+        if tasks[0].view.restart_policy.condition == "none":
+            yield (
+                f"service {service.name}: its tasks on node {new.hostname} will stop and will not be "
+                "replaced, because its restart condition is none"
+            )
+            continue
+        sample = new_task(state.at, state, service, tasks[0].slot_key, origin="estimate")
+        room = capacity.estimate(
+            state, sample, len(tasks), nodes, lambda task: task.desired > TaskState.RUNNING
+        )
+        if room.count < len(tasks):
+            yield (
+                f"service {service.name}: no other node can take {len(tasks) - room.count} of its "
+                f"{len(tasks)} tasks on node {new.hostname} ({room.reason}); they will stop, and stay "
+                f"pending until a node fits: see 'swarmpy explain {service.name}'"
+            )
+
+
+CHECKS: tuple[Check, ...] = (_nowhere_to_go,)
+
+
+def node_warnings(state: ClusterState, old: Node, new: Node) -> tuple[str, ...]:
+    """Return the warnings of all checks for a node that is updated."""
+    new = replace(new, role=Role[new.view.role.upper()])
+    return tuple(warning for check in CHECKS for warning in check(state, old, new))
