@@ -31,6 +31,9 @@ def test_planted_bugs_are_caught(bug: Bug) -> None:
     output = simulate(*options, expect=BROKEN)
     caught = re.search(r"^seed (\d+): BROKEN ", output, re.MULTILINE)
     assert caught, f"not caught in {bug.max_seeds} seeds:\n{output}"
+    assert not re.search("AttributeError|NameError|TypeError", output), (
+        f"the mutant is out of date:\n{output}"
+    )
     if bug.faults is not None:  # the suite runs the same seeds, but with different faults
         without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
