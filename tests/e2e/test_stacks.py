@@ -65,7 +65,7 @@ def task_ids(cluster, *services):
 def files_with(cluster, text):
     """Return the files on the nodes that contain `text`: state directories, Engine data and logs."""
     patterns = ["-e", text, "-e", base64.b64encode(text.encode()).decode()[:28]]
-    homes = [cluster.lab.home(node) for node in cluster.lab.members]
+    homes = [cluster.lab.node_dir(node) for node in cluster.lab.members]
     words = ["grep", "-rlF", "-D", "skip", "--exclude=traefik", "--exclude-dir=image", *patterns, *homes]
     return subprocess.run(words, capture_output=True, text=True, check=False).stdout.split()
 

@@ -208,7 +208,7 @@ class StandbySupervisor:
     def _schedule_restart(self, delay: float) -> None:
         if self._restart_task is None:
             self._restart_task = asyncio.get_running_loop().create_task(
-                self._restart_loop(delay), name="stand-in"
+                self._restart_loop(delay), name="dns-standby"
             )
 
     async def _restart_loop(self, delay: float) -> None:

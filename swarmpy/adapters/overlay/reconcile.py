@@ -191,7 +191,7 @@ def destroy_namespace(namespaces: NetnsManager, name: str, on_step: Callable[[st
             _execute_delete(ns.netlink, links.delete_managed())
             for device in links.devices(ns.netlink).values():
                 if device.kind in ("vxlan", "bridge", "veth"):
-                    on_step("remove-stranger")
+                    on_step("remove-foreign")
                     _execute_delete(ns.netlink, links.delete(device.name))
         on_step("remove-name")
     namespaces.delete(name)

@@ -380,7 +380,7 @@ class Dockerd:
         registry = image.partition("/")[0]
         if not self.behaviour(image).reachable:
             reason = f'Get "https://{registry}/v2/": dial tcp: connect: connection refused'
-            raise EngineError(f"{image} cannot be pulled: {reason}")
+            raise EngineError(f"cannot pull {image}: {reason}")
         if not self.behaviour(image).exists:
             raise EngineError(f"pull access denied for {image}: repository does not exist", missing=True)
         self.images.add(image)
