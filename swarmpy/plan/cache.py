@@ -4,7 +4,8 @@ An object that needs no changes is skipped until a dependency changes or one of 
 
 - a slot depends on its tasks, their nodes and the cluster object;
 - a service depends on its object and its slots;
-- a node depends on its object and, unless it is ready, on its tasks.
+- a node depends on its object and, unless it is ready, on its tasks;
+- a pending task with named volumes depends on them, their nodes, its service and the cluster object.
 
 The cost of a plan is thus proportional to what changed. Work that a step does not finish stays queued for
 that step only. Draft changes also mark objects dirty, for later steps and for the next plan, whether or not
@@ -29,6 +30,7 @@ from swarmpy.plan.orchestrator.slots import SlotKey
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
+from swarmpy.plan.volumes.records import is_unrecorded
 from swarmpy.plan.work_queue import Timers, WorkQueue
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -70,6 +72,8 @@ class PlannerCache:
         self.dirty_nodes: set[str] = set()
         """IDs of the nodes to process."""
         self.node_set = NodeSet(self._failed_tasks)
+        self.unrecorded: dict[str, Task] = {}
+        """Tasks that ran and whose named volumes are not on record yet, by ID."""
         self._state = ClusterState()
         self._ingress_key: object = None
         self._usable_nodes: set[str] = set()
@@ -175,6 +179,7 @@ class PlannerCache:
         yield from self._sync_tasks(old, state, rebuilt)
         if networks_changed:  # recheck which tasks are fully allocated
             self.node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
+        self.node_set.pending.with_volumes.sync(old, state)
         yield from self._sync_nodes(state, nodes)
         if old.cluster is not state.cluster:
             self._mark_nodes_dirty(state.nodes.rows)
@@ -264,6 +269,10 @@ class PlannerCache:
             task = after or before
             if task is None or before is after:
                 continue
+            if after is not None and is_unrecorded(after):
+                self.unrecorded[key] = after
+            elif self.unrecorded:
+                self.unrecorded.pop(key, None)
             group = groups.get(task.service_id)
             if group is None:
                 group = groups[task.service_id] = []

@@ -31,6 +31,8 @@ from swarmpy.plan.scheduler.explain import (
     format_cpus,
 )
 from swarmpy.plan.scheduler.filters import build_node_info
+from swarmpy.plan.scheduler.volumes import with_volume_waits
+from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -91,7 +93,7 @@ def explain_service(state: ClusterState, service: Service) -> Explanation:
     )
     if pending_task is not None or not mode.per_node:
         sample = pending_task or new_task(state.at, state, service, len(slots) + 1, origin="explain")
-        nodes = evaluate_nodes(state, sample)
+        nodes = with_volume_waits(state, sample, evaluate_nodes(state, sample))
     else:
         nodes = []
     remedy = cheapest_remedy(nodes) if pending_task is not None else ""
@@ -116,6 +118,7 @@ def explain_service(state: ClusterState, service: Service) -> Explanation:
             *_update_notes(state, service, slots),
             *_slot_notes(state, service, slots),
             *_port_notes(state, service),
+            *left_behind(state, (task for slot in slots for task in slot.live)),
         ),
     )
 
@@ -182,14 +185,24 @@ def explain_task(state: ClusterState, task: Task) -> Explanation:
     slot = next((slot for slot in slots if task in slot.tasks), Slot(task.slot, (task,)))
     report_entry = task_report(state, slot, task)
     waits_for_node = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
-    nodes = evaluate_nodes(state, task) if waits_for_node else []
+    nodes = with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else []
     remedy = cheapest_remedy(nodes) if waits_for_node else ""
     summary = "; ".join(report_entry.waits) or f"{report_entry.state} on node {report_entry.node}, as desired"
     if service is None:
         summary = f"its service was removed; {summary}"
     if remedy:
         summary += f"; to schedule it: {remedy}"
-    return Explanation("task", task.id, task.name, summary, state.at, (report_entry,), tuple(nodes), remedy)
+    return Explanation(
+        "task",
+        task.id,
+        task.name,
+        summary,
+        state.at,
+        (report_entry,),
+        tuple(nodes),
+        remedy,
+        tuple(left_behind(state, [task])),
+    )
 
 
 def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:

@@ -40,7 +40,7 @@ JOBS = Feature("jobs", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
-VOLUMES = Feature("volume affinity and volume commands", 1)
+VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 
 
 def node_level(description: NodeDescription) -> int:

@@ -8,10 +8,10 @@ makes the same decisions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Set
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 
-from swarmpy.model.objects import Node, Service
+from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan import garbage, liveness
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
@@ -24,6 +24,7 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
+from swarmpy.plan.volumes import holds, records
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
@@ -31,8 +32,9 @@ from swarmpy.state.table import Table
 ClusterPlanFunc = Callable[[int, ClusterState], Plan]
 SchedulerFunc = Callable[[int, ClusterState, NodeSet, int], Generator[None, None, Plan]]
 TaskAllocatorFunc = Callable[[int, ClusterState, AddressQueue, int], Plan]
+RecorderFunc = Callable[[int, ClusterState, Mapping[str, Task], int], Plan]
 ServicePlanFunc = Callable[[int, ClusterState, ServiceCache, int], Plan]
-"""The last argument of these three is the maximum number of changes needed."""
+"""The last argument of these four is the maximum number of changes needed."""
 SlotPlanFunc = Callable[[int, ClusterState, Service, Slot], Plan]
 SlotKeyPlanFunc = Callable[[int, ClusterState, ServiceCache, SlotKey], Plan]
 NodePlanFunc = Callable[[int, ClusterState, Node], Plan]
@@ -72,13 +74,14 @@ def _is_removed(cached: ServiceCache) -> bool:
 @dataclass(frozen=True, slots=True)
 class Step:
     """One pipeline step. The planner field that is set determines its scope: the cluster, the node set,
-    unallocated tasks, each service, each slot, a batch of services, each node, a batch of nodes, or each
-    removed node.
+    unallocated tasks, tasks with unrecorded volumes, each service, each slot, a batch of services, each node,
+    a batch of nodes, or each removed node.
     """
 
     cluster: ClusterPlanFunc | None = None
     node_set: SchedulerFunc | None = None
     unallocated: TaskAllocatorFunc | None = None
+    unrecorded: RecorderFunc | None = None
     service: ServicePlanFunc | None = None
     slot: SlotKeyPlanFunc | None = None
     applies_to: Callable[[ServiceCache], bool] = _exists
@@ -154,6 +157,8 @@ STEPS = (
     Step(node=liveness.check_node),
     Step(removed_node=liveness.orphan_removed_node_tasks),
     Step(cluster=standalone.plan),
+    Step(unrecorded=records.record),
+    Step(cluster=records.drop_lost),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),
@@ -164,6 +169,7 @@ STEPS = (
     Step(
         service=_scale, applies_to=_scalable(rolling=False)
     ),  # restarts determine which slots of a job have finished
+    Step(cluster=holds.plan),
     Step(service=_rolling_update, applies_to=_is_rolling),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
@@ -266,6 +272,8 @@ class _StepRunner:
         if step.unallocated is not None:
             tasks = cache.node_set.pending.unallocated
             return step.unallocated(now, state, tasks, self.limit + 1) if tasks else EMPTY_PLAN
+        if step.unrecorded is not None:
+            return step.unrecorded(now, state, cache.unrecorded, self.limit)
         if step.services is not None:
             yield from self._enqueue_dirty()
             return (yield from self._run_batch(step.services, state.services))

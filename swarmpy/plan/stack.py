@@ -20,7 +20,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
 from swarmpy.model.specs import (
     FileReference,
-    Mount,
     NetworkSpec,
     compact_json,
     file_view,
@@ -157,12 +156,8 @@ class _DeploymentDraft:
         if kind != "service" and old and new and old.id != new.id:
             diff += (Difference("Revision", old.revision, new.revision),)
         restarts = self._count_restarts(new) if kind == "service" and old and new else 0
-        warnings = (
-            *result.warnings,
-            *(_unpinned_volume_warnings(before, new) if isinstance(new, Service) else ()),
-        )
         if changes:
-            self.steps.append(Step(kind, name, action, result.id, command, diff, restarts, warnings))
+            self.steps.append(Step(kind, name, action, result.id, command, diff, restarts, result.warnings))
         else:
             self.steps.append(Step(kind, name, "keep", result.id))
         if isinstance(command, c.ReviseFile):  # services outside the stack file that use it are updated too
@@ -286,28 +281,6 @@ class _DeploymentDraft:
 
     def _derive_id(self, kind: str, name: str) -> str:
         return ids.derive_id(self.seed, kind, name)
-
-
-def _unpinned_volume_warnings(state: ClusterState, service: Service) -> list[str]:
-    """Warn about node-local volumes whose task may move to another node, where they would be empty."""
-    template = service.view.task_template
-    by_role_only = all(
-        constraint.lower().startswith(("node.role", "node.platform"))
-        for constraint in template.placement.constraints
-    )
-    if len(state.nodes) < 2 or mode_of(service).per_node or not by_role_only:
-        return []
-    return [
-        f"volume {mount.source} is local to each node, so a task that moves finds it empty: pin the service "
-        "to a node with deploy.placement.constraints"
-        for mount in template.container.mounts
-        if mount.type in ("", "volume") and mount.source and not _is_shared(mount)
-    ]
-
-
-def _is_shared(mount: Mount) -> bool:
-    driver = mount.volume_options.driver_config if mount.volume_options else None
-    return driver is not None and (driver.name not in ("", "local") or bool(driver.options))
 
 
 def _unchanged_network_warnings(network: Network, desired: NetworkSpec) -> tuple[str, ...]:

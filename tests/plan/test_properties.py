@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from swarmpy.manager.dispatcher.table_cache import TableCache
-from swarmpy.model.commands import AttachContainer, DetachContainer, RemoveNetwork
+from swarmpy.model.commands import AttachContainer, DetachContainer, HoldVolume, ReleaseVolume, RemoveNetwork
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, TaskState, is_valid_transition
 from swarmpy.model.objects import Attachment, Resource
@@ -27,11 +27,13 @@ from swarmpy.model.specs import VNI_OPTION
 from swarmpy.plan import liveness, reconcile
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission import standalone as admission
+from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.explain import explain
 from swarmpy.plan.network import tables
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import task_requirements
+from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete
 from swarmpy.state.invariants import check, check_transition
 from swarmpy.state.snapshot import ClusterState
@@ -42,6 +44,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("small_tables_are_large"
 
 NAMES = ("web", "db", "agent")
 NETWORKS = ("small", "front", "vault")
+VOLUMES = ("data", "part-{{.Task.Slot}}")
 NODES = ("w1", "w2", "w3", "w4")
 GPUS = (Resource("gpu", names=("g0", "g1", "g2")), Resource("ssd", 3))
 AGENT_STATES = (
@@ -60,7 +63,7 @@ def shuffled(state: ClusterState) -> ClusterState:
         state,
         **{
             kind: Table(turned(getattr(state, kind).rows))
-            for kind in ("nodes", "services", "tasks", "networks", "standalone_containers")
+            for kind in ("nodes", "services", "tasks", "networks", "standalone_containers", "volumes")
         },
         indexes={
             name: {key: turned(rows) for key, rows in turned(index).items()}
@@ -98,6 +101,9 @@ def templates(draw):
         body["Resources"] = {"Reservations": {"GenericResources": [
             {"DiscreteResourceSpec": {"Kind": kind, "Value": value}} for kind, value in asked
         ]}}  # fmt: skip
+    if sources := draw(st.lists(st.sampled_from(VOLUMES), unique=True, max_size=2)):
+        mounts = [{"Source": source, "Target": f"/{index}"} for index, source in enumerate(sources)]
+        body["ContainerSpec"] = {"Image": draw(st.sampled_from(["app:1", "app:2"])), "Mounts": mounts}
     return body
 
 
@@ -118,6 +124,8 @@ def specs(draw, name, *, is_global):
         rest["EndpointSpec"] = draw(st.sampled_from([
             {"Mode": "dnsrr"}, {"Ports": [{"TargetPort": 80}]}, {"Ports": [{"TargetPort": 80}, {"TargetPort": 81}]},
         ]))  # fmt: skip
+    if draw(st.booleans()):
+        rest["Labels"] = {affinity.LABEL: draw(st.sampled_from(["required", "none"]))}
     replicas = None if is_global else draw(st.integers(0, 5))
     image = draw(st.sampled_from(["app:1", "app:2"]))
     return spec(name, replicas, image=image, template=draw(templates()), **rest)
@@ -169,7 +177,7 @@ class Cluster(RuleBasedStateMachine):
             if isinstance(change, Delete) and change.kind == "guest":
                 where = after.nodes.get(state.standalone_containers[change.id].node_id)
                 assert where is None or where.status.state == NodeState.DOWN, change
-            elif isinstance(change, Delete) and " evicted: " not in change.cause:
+            elif isinstance(change, Delete) and change.kind == "task" and " evicted: " not in change.cause:
                 task = state.tasks[change.id]
                 where = after.nodes.get(task.node_id)
                 assert where is None or where.status.state == NodeState.DOWN or not (
@@ -323,6 +331,21 @@ class Cluster(RuleBasedStateMachine):
         self.stage.plan()
 
     # ---- operators
+
+    @precondition(lambda self: len(self.stage.state.volumes))
+    @rule(data=st.data(), to=st.sampled_from(["", *NODES]))
+    def hold_or_move(self, data, to):
+        """Hold a volume for 30 s, or end its hold, possibly with a move."""
+        volume = data.draw(st.sampled_from(list(self.stage.state.volumes)))
+        fields = {"node_id": volume.node_id, "holder": "h"}
+        command = (
+            ReleaseVolume(names=(volume.name,), moved_to=to and f"node-{to}", **fields)
+            if volume.hold
+            else HoldVolume(name=volume.name, ttl=30 * 10**9, **fields)
+        )
+        with suppress(ClusterError):
+            self.stage.put(*admit(self.stage.now, self.stage.state, command, {})[0])
+        self.stage.plan()
 
     @rule()
     def mesh(self):

@@ -1,7 +1,6 @@
 # A web application, its database and a job that creates the schema. The password is a secret.
 #
 #   openssl rand -hex 16 | swarmpy secret create db_password -
-#   swarmpy node update --label-add db=true NODE
 #   swarmpy stack deploy -c deploy/stacks/web-db/compose.yaml app
 services:
   web:
@@ -29,9 +28,8 @@ services:
       interval: 5s
       start_period: 1m
     deploy:
-      placement:
-        constraints:
-          - node.labels.db == true # the volume exists on one node only
+      labels:
+        io.swarmpy.volume-affinity: required # wait for the node with the data instead of starting empty
 
   schema:
     image: postgres:17

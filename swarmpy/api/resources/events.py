@@ -24,10 +24,11 @@ from swarmpy.api.errors import HttpError, log
 from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.kinds import REGISTRY, Kind
+from swarmpy.model.kinds import REGISTRY, VOLUME, Kind
 from swarmpy.model.objects import Node, Object, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -159,6 +160,11 @@ def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for kind in REGISTRY.values():
         if kind.events:
             yield from _diff_kind(kind, old, new)
+    for volume, user in newly_left_behind(old, new):
+        where = {"node": volume.node_name, "node.id": volume.node_id}
+        yield _event(
+            VOLUME, "left-behind", volume, new.at, {**where, "service": user.service, "slot": str(user.slot)}
+        )
 
 
 def _diff_kind(kind: Kind[Any], old: ClusterState, new: ClusterState) -> Iterator[Event]:
@@ -185,7 +191,7 @@ def _event(kind: Kind[Any], action: str, item: Object, at: int, attributes: Mapp
     return {
         "Type": kind.name,
         "Action": action,
-        "Actor": {"ID": item.id, "Attributes": {**attributes, "name": name}},
+        "Actor": {"ID": name if kind is VOLUME else item.id, "Attributes": {**attributes, "name": name}},
         "scope": "swarm",
         "time": at // SECOND,
         "timeNano": at,

@@ -11,6 +11,7 @@ from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import STATE_BY_NAME
 from swarmpy.model.objects import Task
 from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
 
 _FILTERS = ("desired-state", "id", "label", "name", "node", "service", "runtime", "_up-to-date")
@@ -54,6 +55,8 @@ class TasksApi:
 
 def _render_task(state: ClusterState, item: Task) -> render.Json:
     result = render.task(item)
+    if warnings := left_behind(state, [item]):
+        result["Warnings"] = warnings
     attached = render_networks.attachments(state, item.networks)
     return {**result, "NetworksAttachments": attached} if attached else result
 

@@ -8,13 +8,14 @@ from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import (
     capitalize,
     display_image,
+    escape_control,
     natural_sort_key,
     parse_timestamp,
     short_id,
     time_ago,
     truncate,
 )
-from swarmpy.cli.format.output import print_list
+from swarmpy.cli.format.output import print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 ERROR_WIDTH = 30
@@ -109,3 +110,5 @@ def print_tasks(client: Client, tasks: list[dict[str, Any]], parsed: ParsedArgs)
         node = "" if quiet else names.node(task.get("NodeID", ""))
         rows.append(_row(task, display, node, trunc))
     print_list(rows, _HEADERS, _DEFAULT_COLUMNS, format_=format_, quiet=quiet)
+    for text in dict.fromkeys(text for _, task in named if not quiet for text in task.get("Warnings") or ()):
+        warn(escape_control(text))

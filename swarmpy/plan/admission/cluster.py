@@ -15,6 +15,7 @@ from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools
+from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -37,6 +38,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
     if state.cluster is not None:
         raise FailedPrecondition("this cluster is already initialised")
     validate_spec(command.cluster.spec)
+    affinity.check_label(state, command.cluster.view.labels)
     validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
     spec = compact_json({"Role": "manager", "Availability": command.availability})
     node = Node(
@@ -92,6 +94,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
     if command.version != cluster.version:
         raise OutOfSequence
     validate_spec(command.spec)
+    affinity.check_label(state, swarm_view(command.spec).labels)
     auto_lock = swarm_view(command.spec).encryption_config.auto_lock_managers
     if auto_lock:
         raise InvalidArgument(

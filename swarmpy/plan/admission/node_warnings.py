@@ -11,6 +11,7 @@ from swarmpy.model.objects import Node, Task
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity, constraints
+from swarmpy.plan.volumes.notes import departure_warnings
 from swarmpy.state.snapshot import ClusterState
 
 Check = Callable[[ClusterState, Node, Node], Iterable[str]]
@@ -57,7 +58,11 @@ def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
             )
 
 
-CHECKS: tuple[Check, ...] = (_nowhere_to_go,)
+def _volumes_left_behind(state: ClusterState, _old: Node, new: Node) -> list[str]:
+    return departure_warnings(state, new, displaced_tasks(state, new))
+
+
+CHECKS: tuple[Check, ...] = (_nowhere_to_go, _volumes_left_behind)
 
 
 def node_warnings(state: ClusterState, old: Node, new: Node) -> tuple[str, ...]:

@@ -28,6 +28,7 @@ from swarmpy.plan.admission import validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
+from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -158,6 +159,7 @@ def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpe
         )
     spec = service_view(text)
     validate.check(spec)
+    affinity.check_label(state, spec.labels)
     _check_files(state, spec)
     _check_mesh(state, spec)
     return text, spec

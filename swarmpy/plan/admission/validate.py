@@ -34,6 +34,7 @@ from swarmpy.plan.admission import runnable
 from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network import draining
 from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes import affinity
 
 MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
@@ -75,6 +76,11 @@ def check(spec: ServiceSpec) -> None:
     _check_job(spec)
     _check_duration_labels(spec.labels)
     _check_api_socket(spec)
+    if affinity.LABEL in spec.task_template.container.labels:
+        raise InvalidArgument(
+            f"{affinity.LABEL} is a service label: set it with --volume-affinity, or in a stack file under "
+            "deploy.labels instead of labels"
+        )
     for config, kind in ((spec.update_config, "update"), (spec.rollback_config, "rollback")):
         if config is not None:
             _check_update_config(config, kind)

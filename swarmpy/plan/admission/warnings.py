@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
+from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.scheduler import constraints
 from swarmpy.state.snapshot import ClusterState
 
@@ -33,7 +34,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
     return warnings
 
 
-CHECKS: tuple[Check, ...] = (_ineffective_placement,)
+CHECKS: tuple[Check, ...] = (_ineffective_placement, volume_warnings)
 
 
 def service_warnings(state: ClusterState, old: Service | None, new: Service) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
+from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -107,6 +108,8 @@ def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, or
         now, state, service, slot, origin="rollout", replaces=primary.id,
         desired=TaskState.RUNNING if overlap else TaskState.READY,
     )  # fmt: skip
+    if overlap and needs_stop_first(state, service, primary, task):
+        overlap, task = False, msgspec.structs.replace(task, desired=TaskState.READY)
     # A task that is not running serves no traffic, so even start-first retires it immediately.
     changes: list[Change] = [
         Put(retire(item, now), reason) for item in old

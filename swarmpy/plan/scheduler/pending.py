@@ -12,7 +12,9 @@ from swarmpy.plan.allocator import attachments
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.scheduler.filters import Requirements, placement_requirements
 from swarmpy.plan.scheduler.queue import SchedulingQueues
+from swarmpy.plan.scheduler.volume_queue import VolumeQueue
 from swarmpy.plan.types import TaskChanges
+from swarmpy.plan.volumes.mounts import volume_mounts
 
 MESSAGE_PENDING = "pending task scheduling"
 
@@ -130,6 +132,8 @@ class PendingTasks:
         """Preassigned tasks queued for confirmation or for a reason update."""
         self.unallocated = AddressQueue()
         """Tasks waiting for addresses."""
+        self.with_volumes = VolumeQueue()
+        """The tasks with named volumes. They are also in their group, or among the preassigned tasks."""
         self.by_fit_key: dict[FitKey, set[GroupKey]] = {}
         """Groups by FitKey."""
         self._preassigned_by_node: dict[str, set[str]] = {}
@@ -148,6 +152,7 @@ class PendingTasks:
         """Queue all pending tasks for another scheduling attempt."""
         self.group_queues.untried.add_all(self.task_groups.keys())
         self.preassigned_queues.untried.add_all(self.preassigned.keys())
+        self.with_volumes.retry_all()
 
     def preassigned_on(self, nodes: Iterable[str]) -> set[str]:
         """Return the IDs of the pending tasks preassigned to any of `nodes`."""
@@ -160,12 +165,16 @@ class PendingTasks:
         for group, members in groupby(tasks, group_key):
             network_ids = attachments.task_network_ids(group[2], group[3], self.networks.ingress)
             ready: dict[str, Task] = {}
+            has_volumes = bool(volume_mounts(group[2]))
             for task in members:
                 if task.desired > TaskState.COMPLETE:
                     continue
                 if not attachments.is_allocated(task, network_ids):
                     self.unallocated.add(task)
-                elif task.node_id:
+                    continue
+                if has_volumes:
+                    self.with_volumes.add(task)
+                if task.node_id:
                     self.preassigned[task.id] = task
                     self.preassigned_queues.requeue(task.id)
                     self._preassigned_by_node.setdefault(task.node_id, set()).add(task.id)
@@ -192,6 +201,7 @@ class PendingTasks:
             for task in members:
                 if any_unallocated and self.unallocated.remove(task):
                     continue
+                self.with_volumes.remove(task.id)
                 if task.node_id:
                     self._remove_preassigned(task)
                 else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Set
 from heapq import nsmallest
 from itertools import islice
 from operator import attrgetter
@@ -22,9 +22,17 @@ from swarmpy.plan.scheduler.filters import (
     rejection_reason,
 )
 from swarmpy.plan.scheduler.node_set import NodeMask, NodeSet
-from swarmpy.plan.scheduler.pending import MESSAGE_PENDING, GroupKey, PendingTasks, TaskGroup, pending_reason
+from swarmpy.plan.scheduler.pending import (
+    MESSAGE_PENDING,
+    GroupKey,
+    PendingTasks,
+    TaskGroup,
+    group_key,
+    pending_reason,
+)
 from swarmpy.plan.scheduler.queue import K, PriorityQueue
 from swarmpy.plan.scheduler.ranking import NodeRanker
+from swarmpy.plan.scheduler.volumes import VolumePlacement, Wait
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
@@ -71,6 +79,8 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
             pending.by_fit_key[fit_key]
         )
     preassigned.untried.add_all(pending.preassigned_on(node_set.infos[rank].node.id for rank in changed))
+    pending.with_volumes.retry("node", (node_set.infos[rank].node.id for rank in changed))
+    yield from scheduler.process(pending.with_volumes.untried, scheduler.follow_volumes)
     yield from scheduler.process(preassigned.untried, scheduler.confirm_preassigned)
     yield from scheduler.process(groups.untried, scheduler.schedule_group)
     yield
@@ -99,6 +109,10 @@ class SchedulingPass:
         }
         self._placed: dict[str, list[Put]] = {}
         """Assignments made in this pass, by service ID."""
+        self._volumes = VolumePlacement(
+            state, lambda key: node_set.infos[node_set.ranks[key]] if key in node_set.ranks else None
+        )
+        self._waiting = node_set.pending.with_volumes.waiting
 
     def process(self, queue: PriorityQueue[K], handle: Callable[[K], list[Put]]) -> Iterator[None]:
         """Call `handle` on the queued items, yielding periodically, until the change limit is reached."""
@@ -115,12 +129,37 @@ class SchedulingPass:
             if count % YIELD_EVERY == 0:
                 yield
 
+    # ---- tasks with named volumes
+
+    def follow_volumes(self, task_id: str) -> list[Put]:
+        """Assign a task to the node with its data, make it wait, or leave it to the rest of the pass."""
+        pending = self._pending_tasks
+        task = pending.with_volumes.tasks[task_id]
+        required = placement_requirements(pending.networks, task.template, task.endpoint, task.job)
+        decision = self._volumes.decide(task, required)
+        pending.with_volumes.watch(task_id, self._volumes.dependencies(task))
+        if task.node_id:
+            pending.preassigned_queues.requeue(task_id)
+        else:
+            pending.group_queues.requeue(group_key(task))
+        if isinstance(decision, Wait):
+            self._waiting.add(task_id)
+            return (
+                [] if pending_reason(task) == decision.reason else [self._mark_pending(task, decision.reason)]
+            )
+        self._waiting.discard(task_id)
+        if decision is None:
+            return []
+        placed = self._assign(task, decision, required, MESSAGE_ASSIGNED)
+        self._placed.setdefault(task.service_id, []).append(placed)
+        return [Put(placed.item, f"placed on node {decision.node.hostname}, which has its volumes")]
+
     # ---- preassigned tasks
 
     def confirm_preassigned(self, task_id: str) -> list[Put]:
         """Assign a global service's task to its node if it fits; otherwise it stays pending."""
         task = self._pending_tasks.preassigned[task_id]
-        if task.node_id not in self._node_set.ranks:
+        if task.node_id not in self._node_set.ranks or task_id in self._waiting:
             return []
         required, info = self._preassigned_fit(task)
         if first_failing_filter(required, info, task.service_id) is not None:
@@ -132,6 +171,8 @@ class SchedulingPass:
         """Record why the task does not fit its node, if the reason has changed."""
         task = self._pending_tasks.preassigned[task_id]
         if task.node_id not in self._node_set.ranks or task_id in self._node_set.assumed:
+            return []
+        if task_id in self._waiting:
             return []
         err = rejection_reason(*self._preassigned_fit(task), task.service_id)
         return [] if pending_reason(task) == err else [self._mark_pending(task, err)]
@@ -168,6 +209,8 @@ class SchedulingPass:
         """
         deferred: list[Task] = []
         for task in task_group.in_order():
+            if task.id in self._waiting or task.id in self._node_set.assumed:  # decided by its volumes
+                continue
             if task.replaces and self._is_on_lost_node(task.replaces):
                 deferred.append(task)
                 continue
@@ -218,11 +261,12 @@ class SchedulingPass:
 
     def explain_group(self, group: GroupKey) -> list[Put]:
         """Record why no node fits on those of the group's remaining tasks that are due for an update."""
-        task_group, explain_at, placed = (
-            self._pending_tasks.task_groups[group],
-            self._pending_tasks.explain_at,
-            self._node_set.assumed.keys(),
-        )
+        task_group, explain_at = self._pending_tasks.task_groups[group], self._pending_tasks.explain_at
+        placed: Set[str] = self._node_set.assumed.keys()
+        if self._waiting and not self._waiting.isdisjoint(
+            task_group.tasks
+        ):  # these have a reason of their own
+            placed = {key for key in task_group.tasks if key in placed or key in self._waiting}
         explain_at.pop(group, None)
         if task_group.tasks.keys() <= placed:
             return []

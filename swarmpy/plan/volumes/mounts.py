@@ -9,7 +9,7 @@ from functools import lru_cache
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.ids import ID_LENGTH, volume_id
 from swarmpy.model.lifecycle import holds_resources
-from swarmpy.model.objects import NodeDescription, Task, Volume, VolumeUser
+from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.snapshot import ClusterState
@@ -56,19 +56,25 @@ def requested_volume(mount: Mount) -> NamedVolume:
     return NamedVolume(mount.source, driver or "local", config.options if config else {})
 
 
-def task_volumes(state: ClusterState, task: Task, node_id: str) -> dict[str, NamedVolume]:
+def task_volumes(
+    state: ClusterState, task: Task, node_id: str, service: Service | None = None
+) -> dict[str, NamedVolume]:
     """Return the named volumes that the task mounts on a node, by name. A name that contains the task's ID
-    is omitted like an anonymous volume, because no later task mounts it.
+    is omitted like an anonymous volume, because no later task mounts it. `service` is for a spec that is not
+    stored yet.
     """
     mounts = volume_mounts(task.template)
     if mounts and "{{" in task.template:
-        first, second = (_expand(state, task, node_id, letter * ID_LENGTH) for letter in "ab")
+        service = service or state.services.get(task.service_id)
+        first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
         mounts = tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
     return {mount.source: requested_volume(mount) for mount in mounts if mount.source}
 
 
-def _expand(state: ClusterState, task: Task, node_id: str, task_id: str) -> tuple[Mount, ...]:
-    node, service = state.nodes.get(node_id), state.services.get(task.service_id)
+def _expand(
+    state: ClusterState, service: Service | None, task: Task, node_id: str, task_id: str
+) -> tuple[Mount, ...]:
+    node = state.nodes.get(node_id)
     about = node.description if node else NodeDescription(hostname=node_name(state, node_id))
     slot = str(task.slot or node_id)
     context = TemplateContext(

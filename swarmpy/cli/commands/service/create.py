@@ -9,7 +9,7 @@ from typing import Any
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.flags import create_flags
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
-from swarmpy.cli.commands.service.spec import Spec, apply_fields, set_field
+from swarmpy.cli.commands.service.spec import Spec, apply_fields, apply_volume_affinity, set_field
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
@@ -75,6 +75,7 @@ def build_spec(parsed: ParsedArgs) -> Spec:
         "EndpointSpec": {"Mode": "vip"},
     }
     apply_fields(spec, create_flags(), parsed)
+    apply_volume_affinity(spec, parsed)
     if parsed.args[1:]:
         container["Args"] = parsed.args[1:]
     for flag, path in (

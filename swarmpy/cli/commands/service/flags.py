@@ -224,6 +224,12 @@ _SCALAR_FLAGS = (
         short="u",
         field=_CONTAINER + "User",
     ),
+    Flag(
+        "volume-affinity",
+        choice("preferred", "required", "none"),
+        'Keep each task on the node with its local volumes ("preferred", "required", "none"; default: the '
+        "cluster's setting; swarmpy extension)",
+    ),
     Flag("with-registry-auth", BOOL, "Send registry authentication details to swarm agents"),
     Flag("workdir", STRING, "Working directory inside the container", short="w", field=_CONTAINER + "Dir"),
     Flag("cap-add", LIST, "Add Linux capabilities"),

@@ -8,6 +8,7 @@ from typing import Any
 from swarmpy.cli.parser.definitions import Flag, ParsedArgs
 
 SECOND = 1_000_000_000
+VOLUME_AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 Spec = dict[str, Any]
 
 # Setting any field of one of these objects sends the whole object, filled with Docker's defaults.
@@ -63,6 +64,12 @@ def apply_fields(spec: Spec, flags: Iterable[Flag], parsed: ParsedArgs) -> None:
         if parent_path in DEFAULTS:
             _fill_defaults(spec, parent_path)
         set_field(spec, flag.field, parsed.values[flag.name], pointer=flag.pointer)
+
+
+def apply_volume_affinity(spec: Spec, parsed: ParsedArgs) -> None:
+    """Set the label that --volume-affinity stands for, in a service or cluster spec."""
+    if parsed.has("volume-affinity"):
+        ensure_section(spec, "Labels")[VOLUME_AFFINITY_LABEL] = parsed.values["volume-affinity"]
 
 
 def _fill_defaults(spec: Spec, path: str) -> None:

@@ -13,7 +13,13 @@ from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_reso
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
-from swarmpy.cli.commands.service.spec import Spec, apply_fields, ensure_section, set_field
+from swarmpy.cli.commands.service.spec import (
+    Spec,
+    apply_fields,
+    apply_volume_affinity,
+    ensure_section,
+    set_field,
+)
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
@@ -73,6 +79,7 @@ def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
     _update_replicas(spec, parsed)
     for step in (
         _update_labels,
+        apply_volume_affinity,
         _update_lists,
         _update_env,
         _update_mounts,

@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from swarmpy.cli.client import Client, DaemonUnreachableError
-from swarmpy.cli.commands.service.spec import apply_fields
+from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -195,6 +195,7 @@ def update(parsed: ParsedArgs) -> int:
     spec = cluster["Spec"]
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
     apply_fields(spec, command.flags, parsed)
+    apply_volume_affinity(spec, parsed)
     client.call("POST", "/swarm/update", spec, query=_update_query(cluster))
     echo("Swarm updated.")
     if parsed.get_bool("autolock") and not locked:

@@ -142,6 +142,11 @@ GROUP = CommandGroup(
                     STRINGS,
                     "Add a default address pool in CIDR format (swarmpy extension)",
                 ),
+                Flag(
+                    "volume-affinity",
+                    choice("preferred", "required", "none"),
+                    'Default volume affinity ("preferred", "required", "none"; swarmpy extension)',
+                ),
             ),
         ),
         Command(

@@ -1,0 +1,159 @@
+"""Warnings for services whose named volumes may not hold the data that the user expects.
+
+Driver options can contain passwords, so no warning shows their values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.slots import new_task, spec_parts
+from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes.mounts import (
+    NamedVolume,
+    is_local,
+    node_name,
+    requested_volume,
+    task_volumes,
+    volume_mounts,
+)
+from swarmpy.state.snapshot import ClusterState
+
+MAX_LISTED = 5
+"""Nodes or services named in one warning."""
+MAX_SLOTS = 100
+"""Slots whose templated volume names are checked."""
+
+
+def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Return the warnings about a service's named volumes."""
+    if not _requested(new):
+        return []
+    return [*_unpinned(state, old, new), *_shared_in_update(state, old, new), *_conflicts(state, old, new)]
+
+
+def _requested(service: Service | None) -> list[NamedVolume]:
+    mounts = volume_mounts(spec_parts(service.spec)[0]) if service is not None else ()
+    return [requested_volume(mount) for mount in mounts]
+
+
+def _local_names(service: Service | None) -> list[str]:
+    return sorted({volume.name for volume in _requested(service) if is_local(volume)})
+
+
+def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Name the flag once, when a single replica that could move gets its first local volume."""
+    names, mode = _local_names(new), mode_of(new)
+    if not names or _local_names(old) or not mode.rolling or mode.replicas(new) != 1:
+        return
+    if affinity.LABEL in new.view.labels or affinity.affinity_of(state, new) != affinity.PREFERRED:
+        return
+    expressions = new.view.task_template.placement.constraints
+    if not expressions or sum(constraints.node_matches(expressions, node) for node in state.nodes) > 1:
+        yield (
+            f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
+            f"elsewhere with an empty volume; to make it wait, use --volume-affinity required (label "
+            f"{affinity.LABEL})"
+        )
+
+
+def _overlaps(service: Service | None) -> bool:
+    configs = (service.view.update_config, service.view.rollback_config) if service is not None else ()
+    return any(config is not None and config.order == "start-first" for config in configs)
+
+
+def _shared_in_update(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    writable = (mount for mount in volume_mounts(spec_parts(new.spec)[0]) if not mount.read_only)
+    names = sorted({mount.source for mount in writable if is_local(requested_volume(mount))})
+    unchanged = old is not None and _overlaps(old) and old.spec_version == new.spec_version
+    same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != affinity.NONE
+    if names and same_node and _overlaps(new) and not unchanged:
+        yield (
+            f"with start-first, the old and the new task use volume {', '.join(names)} at the same time: use "
+            "stop-first unless the application can share its files"
+        )
+
+
+def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:
+    if one.driver != other.driver:
+        return f"driver {other.driver}"
+    keys = one.options.keys() | other.options.keys()
+    changed = sorted(key for key in keys if one.options.get(key) != other.options.get(key))
+    return f"other driver options ({', '.join(changed)})" if changed else ""
+
+
+def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn where one name stands for different storage. The Engine keeps an existing volume as it is."""
+    wanted: dict[str, NamedVolume] = {}
+    for volume in _requested(new):
+        if difference := _difference(wanted.setdefault(volume.name, volume), volume):
+            yield f"volume {volume.name} is mounted again with {difference}, which is ignored: use two names"
+    on_nodes = _conflicts_on_nodes(state, old, new)
+    for (name, difference), node_ids in sorted(on_nodes.items()):
+        yield (
+            f"volume {name} already exists with {difference} on node "
+            f"{_listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
+            "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
+        )
+    for volume in _requested(old) if not on_nodes else ():
+        if volume.name in wanted and (difference := _difference(wanted[volume.name], volume)):
+            yield (
+                f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
+                "definition: use a new volume name"
+            )
+    yield from _conflicts_with_services(state, new)
+
+
+def _conflicts_with_services(state: ClusterState, new: Service) -> Iterator[str]:
+    wanted = task_volumes(state, _sample(state, new, 1), "", new)
+    found: dict[tuple[str, str], set[str]] = {}
+    for other in state.services.rows.values():
+        if other.id == new.id or not _requested(other):
+            continue
+        for name, volume in task_volumes(state, _sample(state, other, 1), "").items():
+            if name in wanted and (difference := _difference(wanted[name], volume)):
+                found.setdefault((name, difference), set()).add(other.name)
+    for (name, difference), services in sorted(found.items()):
+        yield (
+            f"service {_listed(services)} mounts volume {name} with {difference}, and on each node the first "
+            "task decides what the volume is: use the same definition, or another name"
+        )
+
+
+def _conflicts_on_nodes(
+    state: ClusterState, old: Service | None, new: Service
+) -> dict[tuple[str, str], set[str]]:
+    """Return the IDs of the nodes that have a volume with another definition, by name and difference."""
+    existing: dict[str, dict[str, NamedVolume | Volume]] = {}
+    tasks = state.tasks_of(old.id) if old is not None else []
+    for task in sorted(
+        tasks, key=lambda item: -item.created_at
+    ):  # a task that failed to mount created it too
+        if task.status.state > TaskState.ASSIGNED and task.node_id in state.nodes:
+            existing.setdefault(task.node_id, {}).update(task_volumes(state, task, task.node_id))
+    for volume in state.volumes.rows.values():
+        if not volume.provisional and volume.node_id in state.nodes:
+            existing.setdefault(volume.node_id, {})[volume.name] = volume
+    templated = any("{{" in volume.name for volume in _requested(new))
+    slots = range(1, min(mode_of(new).replicas(new) or 1, MAX_SLOTS if templated else 1) + 1)
+    found: dict[tuple[str, str], set[str]] = {}
+    for node_id, volumes in existing.items():
+        for slot in (node_id,) if mode_of(new).per_node else slots:
+            for name, wanted in task_volumes(state, _sample(state, new, slot), node_id, new).items():
+                if name in volumes and (difference := _difference(wanted, volumes[name])):
+                    found.setdefault((name, difference), set()).add(node_id)
+    return found
+
+
+def _sample(state: ClusterState, service: Service, slot: int | str) -> Task:
+    return new_task(state.at, state, service, slot, origin="volume")
+
+
+def _listed(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    rest = len(ordered) - MAX_LISTED
+    return ", ".join(ordered[:MAX_LISTED]) + (f" and {rest} more" if rest > 0 else "")

@@ -1,0 +1,79 @@
+"""The pending tasks that mount named volumes, each queued again only when something it depends on changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarmpy.model.objects import Task, Volume
+from swarmpy.plan.scheduler.queue import PriorityQueue
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import changed_ids
+
+Dependency = tuple[str, str]
+"""("node", ID), ("service", ID), ("volume", name) or ("user", SERVICE.SLOT)."""
+
+
+class VolumeQueue:
+    """Tasks whose volumes are looked at before they are scheduled with their group, or on their node."""
+
+    def __init__(self) -> None:
+        tasks: dict[str, Task] = {}
+        self.tasks = tasks
+        self.untried: PriorityQueue[str] = PriorityQueue(
+            lambda key: -tasks[key].created_at if tasks[key].replaces else tasks[key].created_at
+        )
+        """IDs of the tasks to decide on, in the same order as task groups."""
+        self.waiting: set[str] = set()
+        """IDs of the tasks that wait for a volume, which the rest of the scheduler skips."""
+        self._dependencies: dict[str, set[Dependency]] = {}
+        self._dependents: dict[Dependency, set[str]] = {}
+
+    def add(self, task: Task) -> None:
+        """Add a pending task and queue it."""
+        self.tasks[task.id] = task
+        self.untried.put(task.id)
+
+    def remove(self, task_id: str) -> None:
+        """Remove a task if it is present."""
+        if self.tasks.pop(task_id, None) is not None:
+            self.untried.discard(task_id)
+            self.waiting.discard(task_id)
+            self.watch(task_id, set())
+
+    def watch(self, task_id: str, dependencies: set[Dependency]) -> None:
+        """Replace the dependencies of the last decision on a task."""
+        for dependency in self._dependencies.pop(task_id, ()):
+            self._dependents[dependency].discard(task_id)
+            if not self._dependents[dependency]:
+                del self._dependents[dependency]
+        for dependency in dependencies:
+            self._dependents.setdefault(dependency, set()).add(task_id)
+        if dependencies:
+            self._dependencies[task_id] = dependencies
+
+    def retry(self, kind: str, keys: Iterable[str]) -> None:
+        """Queue the tasks that depend on any of `keys`."""
+        for key in keys if self._dependents else ():
+            self.untried.add_all(self._dependents.get((kind, key), frozenset()))
+
+    def retry_all(self) -> None:
+        """Queue all tasks."""
+        self.untried.add_all(self.tasks.keys())
+
+    def sync(self, old: ClusterState, new: ClusterState) -> None:
+        """Queue the tasks that are affected by changes to services, volumes and the cluster default."""
+        if not self.tasks:
+            return
+        self.retry("service", changed_ids(old.services, new.services))
+        pairs = [
+            (old.volumes.get(key), new.volumes.get(key)) for key in changed_ids(old.volumes, new.volumes)
+        ]
+        for volume in (item for pair in pairs for item in pair if item is not None):
+            self.retry("volume", (volume.name,))
+            self.retry("user", (user.name for user in volume.users))
+        if old.cluster is not new.cluster or any(_is_held(one) != _is_held(other) for one, other in pairs):
+            self.retry_all()
+
+
+def _is_held(volume: Volume | None) -> bool:
+    return volume is not None and volume.hold is not None

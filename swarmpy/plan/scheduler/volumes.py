@@ -1,0 +1,204 @@
+"""Scheduling of a task that mounts named volumes: on the node with its data, on any node, or not yet.
+
+A task that does not get its node is left with a decision that further assignments cannot change, so planning
+again changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
+from swarmpy.model.objects import Node, Service, Task, VolumeUser
+from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.nodes import availability, is_active, is_reachable, is_usable
+from swarmpy.plan.scheduler.explain import NodeVerdict
+from swarmpy.plan.scheduler.filters import (
+    NodeInfo,
+    Requirements,
+    build_node_info,
+    has_capacity,
+    passes_static_filters,
+    placement_requirements,
+)
+from swarmpy.plan.scheduler.volume_queue import Dependency
+from swarmpy.plan.volumes.affinity import NONE, REQUIRED, Home, affinity_of, find_home
+from swarmpy.plan.volumes.mounts import mounts_volume, node_name, task_volumes, user_of, volume_mounts
+from swarmpy.state.snapshot import ClusterState
+
+_GIVE_UP = "set --volume-affinity preferred to start elsewhere with an empty volume"
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """What a task is waiting for, and what the user can do about it."""
+
+    text: str
+    remedy: str = ""
+
+    @property
+    def reason(self) -> str:
+        """The task's pending reason."""
+        return f"waiting for {self.text}: {self.remedy}" if self.remedy else f"waiting for {self.text}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Occupants:
+    """A node's tasks that hold resources: their slots, and those of them that are stopping."""
+
+    slots: set[VolumeUser]
+    stopping: dict[VolumeUser, list[Task]]
+
+
+class VolumePlacement:
+    """Decides on pending tasks for one cluster state. `info_of` returns None for a removed node."""
+
+    def __init__(self, state: ClusterState, info_of: Callable[[str], NodeInfo | None]) -> None:
+        self._state, self._info_of = state, info_of
+        self._occupants: dict[str, _Occupants] = {}
+
+    def decide(self, task: Task, required: Requirements) -> NodeInfo | Wait | None:
+        """Return the node for the task, or what it must wait for, or None if its volumes leave it free."""
+        state = self._state
+        holds = {
+            volume.node_id: Wait(
+                f"volume {volume.name} on node {node_name(state, volume.node_id)}, which is held for "
+                f"{volume.hold.reason or 'an operation'}"
+            )
+            for volume in state.held_volumes()
+            if volume.hold is not None and mounts_volume(state, task, volume)
+        }
+        if task.node_id:
+            return holds.get(task.node_id)
+        affinity = affinity_of(state, state.services.get(task.service_id))
+        home = find_home(state, task) if affinity != NONE or task.after_hold else None
+        if home is not None:
+            decision = holds.get(home.node_id) or self._at_home(task, required, home, affinity)
+            if decision is not None:
+                return decision
+        return next(iter(holds.values()), None)  # the held volume may be the target of an import or a move
+
+    def dependencies(self, task: Task) -> set[Dependency]:
+        """Return everything that `decide` reads for the task, except for the cluster object."""
+        state, user = self._state, user_of(task)
+        names = task_volumes(state, task, task.node_id)
+        volumes = [item for item in state.volumes_of(user) if user in item.users] if user.slot else []
+        volumes += state.held_volumes()
+        if user.slot and (home := find_home(state, task)) is not None:
+            volumes += home.volumes
+        return {
+            ("service", task.service_id),
+            ("user", user.name),
+            *(("volume", name) for name in (*names, *(volume.name for volume in volumes))),
+            *(("node", volume.node_id) for volume in volumes),
+        }
+
+    def _at_home(
+        self, task: Task, required: Requirements, home: Home, affinity: str
+    ) -> NodeInfo | Wait | None:
+        names = sorted(volume.name for volume in home.volumes)
+        where = f"volume {', '.join(names)} on node {node_name(self._state, home.node_id)}"
+        move = f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
+        info = self._info_of(home.node_id)
+        if info is None:
+            wait = Wait(f"{where}, which was removed", "restore it with 'swarmpy volume import'")
+        elif not is_reachable(info.node):
+            wait = Wait(f"{where}, which is down", "start the node, restore it with 'swarmpy volume import'")
+        elif not passes_static_filters(required, info):
+            wait = Wait(f"{where}, which does not meet the task's constraints, platform or plugins", move)
+        elif not is_usable(info.node):
+            wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
+        else:
+            decision = self._on_usable_node(task, required, info, where)
+            if not isinstance(decision, str):
+                return decision
+            wait = Wait(f"{where}, which {decision}", move)
+            if task.after_hold:  # copying a volume must not be what separates a task from it
+                return wait
+        return Wait(wait.text, f"{wait.remedy}, or {_GIVE_UP}") if affinity == REQUIRED else None
+
+    def _on_usable_node(
+        self, task: Task, required: Requirements, info: NodeInfo, where: str
+    ) -> NodeInfo | Wait | str:
+        """Return the node, or a wait that ends by itself, or else why the node cannot take the task."""
+        if obstacle := _unavailable(info.node):
+            return obstacle
+        if info.node.status.state is not NodeState.READY:  # it is soon either ready or down
+            return Wait(f"{where}, which is not connected")
+        user, occupants = user_of(task), self._occupants_of(info.node.id)
+        for old in occupants.stopping.get(user, ()):
+            # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
+            if task.desired > TaskState.READY or old.service_id != task.service_id:
+                return Wait(f"{where}, where the previous task is still stopping")
+        if has_capacity(required, info, task.service_id):
+            return info
+        if occupants.stopping:
+            return Wait(f"{where}, where stopping tasks still hold resources or ports")
+        if user in occupants.slots:
+            return Wait(
+                f"{where}, which has no room for the new task beside the old one",
+                "free resources there, or set --volume-affinity none to start elsewhere with an empty volume",
+            )
+        return "has no room for the task (reservations, host ports or replicas per node)"
+
+    def _occupants_of(self, node_id: str) -> _Occupants:
+        if node_id not in self._occupants:
+            found = self._occupants[node_id] = _Occupants(set(), {})
+            for task in self._state.tasks_on(node_id):
+                if holds_resources(task.status.state):
+                    found.slots.add(user_of(task))
+                    if task.desired > TaskState.RUNNING:
+                        found.stopping.setdefault(user_of(task), []).append(task)
+        return self._occupants[node_id]
+
+
+def _unavailable(node: Node) -> str:
+    if not is_active(node):
+        return f"is set to {availability(node).api_name}"
+    return "reports a problem" if node.description.problem else ""
+
+
+def _requirements(state: ClusterState, task: Task) -> Requirements:
+    return placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+
+
+def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
+    """Return whether a start-first update must stop `old` first, because `new` belongs on the same node and
+    only fits there in its place.
+    """
+    node = state.nodes.get(old.node_id)
+    if node is None or new.node_id or not volume_mounts(new.template) or affinity_of(state, service) == NONE:
+        return False
+    home = find_home(state, new)
+    if home is None or home.node_id != node.id or not is_active(node):
+        return False
+    required, tasks = _requirements(state, new), state.tasks_on(node.id)
+    beside = build_node_info(node, 0, tasks)
+    instead = build_node_info(node, 0, [task for task in tasks if task.id != old.id])
+    return (
+        passes_static_filters(required, beside)
+        and not has_capacity(required, beside, service.id)
+        and has_capacity(required, instead, service.id)
+    )
+
+
+def with_volume_waits(state: ClusterState, task: Task, verdicts: list[NodeVerdict]) -> list[NodeVerdict]:
+    """Return the verdicts for a pending task, corrected if it waits for a volume: then no node fits."""
+
+    def info_of(node_id: str) -> NodeInfo | None:
+        node = state.nodes.get(node_id)
+        return build_node_info(node, 0, state.tasks_on(node_id)) if node is not None else None
+
+    if task.id not in state.tasks or not volume_mounts(task.template):
+        return verdicts
+    wait = VolumePlacement(state, info_of).decide(task, _requirements(state, task))
+    if not isinstance(wait, Wait):
+        return verdicts
+    reason, change = f"the task waits for {wait.text}", wait.remedy or f"wait for {wait.text}"
+    return [
+        NodeVerdict(
+            item.node_id, item.node, fits=False, reasons=(*item.reasons, reason), change=change, cost=1
+        )
+        for item in verdicts
+    ]

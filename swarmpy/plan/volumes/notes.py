@@ -1,0 +1,59 @@
+"""Messages about volumes that tasks have left behind, or are about to."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Node, Task, Volume, VolumeUser
+from swarmpy.plan.volumes.affinity import NONE, REQUIRED, affinity_of, keeps_data_of
+from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import changed_ids
+
+
+def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
+    """Name the volumes on other nodes that hold earlier data of these live tasks' slots."""
+    notes: dict[str, None] = {}
+    for task in tasks:
+        if not (volume_mounts(task.template) and task.node_id and task.desired <= TaskState.RUNNING):
+            continue
+        user = user_of(task)
+        if not user.slot or affinity_of(state, state.services.get(task.service_id)) == NONE:
+            continue
+        for volume in state.volumes_of(user):
+            if volume.node_id != task.node_id and keeps_data_of(state, task, volume):
+                note = (
+                    f"{user.name} left volume {volume.name} behind on node "
+                    f"{node_name(state, volume.node_id)}: its task on node {node_name(state, task.node_id)} "
+                    "does not have that data"
+                )
+                notes[note] = None
+    return list(notes)
+
+
+def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Volume, VolumeUser]]:
+    """Yield the volumes that a slot has left behind between two states, each with that slot."""
+    for key in sorted(changed_ids(old.volumes, new.volumes)):
+        before, after = old.volumes.get(key), new.volumes.get(key)
+        if before is not None and after is not None:
+            for user in sorted(set(after.left_by) & set(before.users)):
+                if affinity_of(new, new.service_named(user.service)) != NONE:
+                    yield after, user
+
+
+def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -> list[str]:
+    """Name the volumes that stay on a node which `tasks` must leave, and what becomes of those tasks."""
+    warnings: dict[str, None] = {}
+    for task in sorted(tasks, key=user_of):
+        user, affinity = user_of(task), affinity_of(state, state.services.get(task.service_id))
+        for name, requested in task_volumes(state, task, node.id).items():
+            if not user.slot or affinity == NONE or not is_local(state.volume_on(name, node.id) or requested):
+                continue
+            outcome = (
+                f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
+                if affinity == REQUIRED
+                else "starts on another node without that data"
+            )
+            warnings[f"volume {name} stays on node {node.hostname}: {user.name} {outcome}"] = None
+    return list(warnings)

@@ -1,0 +1,148 @@
+"""Keeps the `Volume` objects current: records the volumes of tasks that ran, and drops those of removed
+nodes.
+
+Each task is recorded once and then marked, so that task history cannot undo a move or a removal. Tasks from
+before an upgrade are unmarked, and are recorded as soon as every manager can read the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from heapq import nsmallest
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Task, Volume, VolumeUser
+from swarmpy.plan import features
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import REQUIRED, affinity_of
+from swarmpy.plan.volumes.mounts import (
+    is_local,
+    mounts_volume,
+    new_volume,
+    task_volumes,
+    user_of,
+    volume_mounts,
+)
+from swarmpy.state.changes import Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def has_run(task: Task) -> bool:
+    """Return whether the task has been running. One that never became healthy does not tie its slot down."""
+    return task.status.state in (TaskState.RUNNING, TaskState.COMPLETE) or task.ran_for > 0
+
+
+def is_unrecorded(task: Task) -> bool:
+    """Return whether the task ran with named volumes that are not on record yet."""
+    return bool(volume_mounts(task.template)) and not task.volumes_recorded and has_run(task)
+
+
+def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit: int) -> Plan:
+    """Record the volumes of the oldest `limit` unrecorded tasks, then mark those tasks."""
+    if not unrecorded:
+        return EMPTY_PLAN
+    try:
+        changes = features.require(state, [features.VOLUMES])
+    except FailedPrecondition:
+        return EMPTY_PLAN
+    tasks = nsmallest(limit, unrecorded.values(), key=attrgetter("created_at", "id"))
+    recorder = _Recorder(state, {task.service_id for task in tasks})
+    for task in tasks:
+        recorder.add(task)
+    changes += [
+        Put(volume, f"a task ran with volume {volume.name}")
+        for volume in recorder.changed.values()
+        if volume != state.volumes.get(volume.id)
+    ]
+    changes += [Put(replace(task, volumes_recorded=True), "its volumes were recorded") for task in tasks]
+    return Plan(tuple(changes), now if len(unrecorded) > limit else None)
+
+
+class _Recorder:
+    """The volumes as they are after the tasks added so far. Adding a task again changes nothing."""
+
+    def __init__(self, state: ClusterState, service_ids: set[str]) -> None:
+        self.changed: dict[str, Volume] = {}
+        self._state = state
+        self._claimed: dict[VolumeUser, list[str]] = {}
+        """IDs of the volumes that each user got here."""
+        self._ran: dict[tuple[str, VolumeUser], list[Task]] = {}
+        """The tasks that have run, by service ID and slot."""
+        for service_id in service_ids:
+            for task in filter(has_run, (state.task_map_of(service_id) or {}).values()):
+                self._ran.setdefault((service_id, user_of(task)), []).append(task)
+
+    def add(self, task: Task) -> None:
+        """Make the task's slot a user of its volumes, and no longer of their copies on other nodes."""
+        state, user = self._state, user_of(task)
+        for name, requested in task_volumes(state, task, task.node_id).items():
+            blank = new_volume(state, name, task.node_id)
+            volume = self.changed.get(blank.id) or state.volumes.get(blank.id) or blank
+            if volume is blank or volume.provisional:
+                volume = replace(
+                    volume, driver=requested.driver, options=dict(requested.options), provisional=False
+                )
+            if is_local(volume) and not self._is_superseded(task, name):
+                volume = self._claim(task, volume)
+            elif is_local(volume) and user not in volume.users:
+                volume = replace(volume, left_by=_with(volume.left_by, user))
+            self.changed[volume.id] = volume
+
+    def _is_superseded(self, task: Task, name: str) -> bool:
+        """Return whether the slot has since run with this volume on another node."""
+        state, user = self._state, user_of(task)
+        if (
+            user.slot and task.service_id not in state.services
+        ):  # a late report, after the service was removed
+            return any(
+                user in item.users and item.node_id != task.node_id for item in state.volumes_named(name)
+            )
+        runs = self._ran[task.service_id, user] if user.slot else []
+        mounted = (item for item in runs if name in task_volumes(state, item, item.node_id))
+        return max(mounted, key=attrgetter("created_at", "id"), default=task).node_id != task.node_id
+
+    def _claim(self, task: Task, volume: Volume) -> Volume:
+        user = user_of(task)
+        claimed = self._claimed.setdefault(user, [])
+        for key in [*(item.id for item in self._state.volumes_of(user)), *claimed] if user.slot else ():
+            other = self.changed.get(key) or self._state.volumes[key]
+            if (
+                other.node_id != task.node_id
+                and user in other.users
+                and mounts_volume(self._state, task, other)
+            ):
+                self.changed[key] = replace(
+                    other, users=_without(other.users, user), left_by=_with(other.left_by, user)
+                )
+        claimed.append(volume.id)
+        return replace(
+            volume, users=_with(volume.users, user), left_by=_without(volume.left_by, user), moved_to="",
+            unclaimed=False,
+        )  # fmt: skip
+
+
+def _with(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUser, ...]:
+    return users if user in users else tuple(sorted((*users, user)))
+
+
+def _without(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUser, ...]:
+    return tuple(item for item in users if item != user)
+
+
+def drop_lost(_now: int, state: ClusterState) -> Plan:
+    """Delete the volumes of removed nodes, except those that a slot with required affinity waits for."""
+    return Plan(tuple(
+        Delete("volume", volume.id, "its node was removed")
+        for node_id in state.removed_nodes_with_volumes()
+        for volume in state.volumes_on(node_id)
+        if not any(_is_required_by(state, user) for user in volume.users)
+    ))  # fmt: skip
+
+
+def _is_required_by(state: ClusterState, user: VolumeUser) -> bool:
+    service = state.service_named(user.service)
+    return bool(user.slot) and service is not None and affinity_of(state, service) == REQUIRED

@@ -1,0 +1,61 @@
+"""Volume affinity on a real cluster."""
+
+import pytest
+
+from tests.e2e.cluster import WEB_1, wait_until
+
+pytestmark = pytest.mark.lab
+
+LABEL = "io.swarmpy.volume-affinity"
+
+
+def create(cluster, name, mount, *flags):
+    """Create a service, and return the warnings and the node of its task."""
+    args = ["-d", "--name", name, "--stop-grace-period", "1s", "--mount", mount, *flags, WEB_1]
+    warnings = cluster.swarmpy("service", "create", *args).stderr
+    return warnings, cluster.wait_running(name, 1)[0]["Node"]
+
+
+def test_task_keeps_its_data_through_an_update(cluster):
+    warnings, home = create(cluster, "kept", "src=kept,dst=/data")
+    assert "--volume-affinity required" in warnings
+    [old] = cluster.container_ids("kept", home)
+    cluster.engine("exec", old, "sh", "-c", "echo saved > /data/file", node=home)
+    cluster.create("crowd", "--replicas", "2", "--constraint", f"node.hostname=={home}")
+    cluster.swarmpy("service", "update", "-d", "--env-add", "A=1", "kept")
+    wait_until(lambda: set(cluster.container_ids("kept", home)) - {old}, 30, f"a new task runs on {home}")
+    [new] = cluster.container_ids("kept", home)
+    assert cluster.engine("exec", new, "cat", "/data/file", node=home).stdout == "saved\n"
+
+    other = "src=kept,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
+    warnings = cluster.swarmpy("service", "update", "-d", "--mount-add", other, "kept").stderr
+    assert f"volume kept already exists with other driver options (device, type) on node {home}" in warnings
+
+
+@pytest.mark.full
+def test_drain_leaves_a_preferred_volume_behind_and_waits_for_a_required_one(cluster):
+    _, home = create(cluster, "loose", "src=drained,dst=/data")
+    assert create(cluster, "tied", "src=drained,dst=/data", "--volume-affinity", "required") == ("", home)
+    warnings = cluster.swarmpy("node", "update", "--availability", "drain", home).stderr
+    assert f"volume drained stays on node {home}: loose.1 starts on another node" in warnings
+    assert f"volume drained stays on node {home}: tied.1 waits" in warnings
+    wait_until(lambda: [row for row in cluster.tasks("loose") if row["Node"] != home], 30, "loose moves")
+    note = f"loose.1 left volume drained behind on node {home}"
+    assert note in cluster.swarmpy("service", "ps", "loose").stderr
+    assert note in cluster.swarmpy("explain", "loose").stdout
+    events = cluster.docker("events", "--since", "1", "--until", "0s", "--filter", "event=left-behind").stdout
+    assert "volume left-behind drained" in events
+    assert f"volume drained on node {home}, which is drained" in cluster.swarmpy("explain", "tied").stdout
+    cluster.run_node_command("update", "--availability", "active", home)
+    assert cluster.wait_running("tied", 1)[0]["Node"] == home
+
+
+@pytest.mark.full
+def test_cluster_default_survives_docker_swarm_update(cluster):
+    cluster.swarmpy("swarm", "update", "--volume-affinity", "required")
+    try:
+        cluster.docker("swarm", "update", "--task-history-limit", "5")
+        labels = cluster.docker("info", "--format", "{{json .Swarm.Cluster.Spec.Labels}}").stdout
+        assert f'"{LABEL}":"required"' in labels
+    finally:
+        cluster.swarmpy("swarm", "update", "--volume-affinity", "preferred")

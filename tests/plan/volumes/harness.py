@@ -1,0 +1,93 @@
+"""A three-node planner harness for volume tests. Every plan is checked against the planner's laws."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from swarmpy.model import commands as c
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan import reconcile
+from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.volumes.affinity import LABEL
+from swarmpy.state.invariants import check, check_transition
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+
+
+def mount(name: str = "data", driver: str = "", **options: str) -> dict[str, Any]:
+    config = {"VolumeOptions": {"DriverConfig": {"Name": driver, "Options": options}}}
+    return {"Type": "volume", "Source": name, "Target": f"/{len(name)}", **config}
+
+
+def stateful(
+    name="db", replicas=1, *, mounts=None, image="app:1", affinity="", template=None, **extra
+) -> str:
+    container = {"ContainerSpec": {"Image": image, "Mounts": mounts or [mount()]}}
+    labels = {LABEL: affinity} if affinity else {}
+    return spec(name, replicas, template=container | (template or {}), Labels=labels, **extra)
+
+
+class VolumeHarness(PlanHarness):
+    def __init__(self, *extra_nodes) -> None:
+        nodes = [make_node(name, plugins=(("Volume", "ebs"),)) for name in ("w1", "w2", "w3")]
+        super().__init__(*nodes, *extra_nodes, planner=self._lawful)
+        self._incremental = reconcile.Planner()
+
+    def _lawful(self, now, state):
+        plan = reconcile.plan(now, state)
+        assert self._incremental.plan(now, state) == plan
+        assert self._incremental.plan(now, state) == plan
+        after = state.with_changes(plan.changes, state.version + 1, now)
+        assert not reconcile.plan(now, after).changes
+        assert [*check(after), *check_transition(state, after)] == []
+        return plan
+
+    def submit(self, command) -> tuple[str, ...]:
+        changes, result = admit(self.now, self.state, command, {})
+        self.put(*changes)
+        self.plan()
+        return result.warnings
+
+    def deploy(self, text: str) -> tuple[str, ...]:
+        """Create or update a service, let its tasks start, and return the warnings."""
+        old = self.state.service_named(json.loads(text)["Name"])
+        warnings = self.submit(
+            c.UpdateService(service=old.id, version=old.version, spec=text)
+            if old
+            else c.CreateService(id=f"service-{self.state.version}", spec=text)
+        )
+        self.settle()
+        return warnings
+
+    def settle(self) -> None:
+        self.run_agents()
+        self.advance(6)
+        self.run_agents()
+
+    def slots(self, name: str = "db"):
+        return self.live(self.state.service_named(name).id)
+
+    def where(self, name: str = "db") -> list[str]:
+        """Return the nodes of the service's running tasks, by slot."""
+        running = [task for task in self.slots(name) if task.status.state == TaskState.RUNNING]
+        return [task.node_id.removeprefix("node-") for task in running]
+
+    def start_crowded(self, text: str) -> str:
+        """Deploy `db`, and load its node so that the scheduler would choose any other. Return that node."""
+        self.deploy(text)
+        [home] = self.where()
+        self.deploy(spec("load", 3, template={"Placement": {"Constraints": [f"node.hostname=={home}"]}}))
+        return home
+
+    def hold(self, node: str, name: str = "data", holder: str = "h", **fields) -> None:
+        self.submit(c.HoldVolume(name=name, node_id=f"node-{node}", holder=holder, ttl=30 * SECOND, **fields))
+
+    def release(self, node: str, *names: str, to: str = "") -> None:
+        target = f"node-{to}" if to else ""
+        self.submit(
+            c.ReleaseVolume(names=names or ("data",), node_id=f"node-{node}", holder="h", moved_to=target)
+        )
+
+
+def other_than(node: str) -> str:
+    return "w2" if node == "w1" else "w1"
