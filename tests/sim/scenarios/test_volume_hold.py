@@ -49,6 +49,7 @@ def test_hold_survives_a_failover_and_ends_with_a_move_or_by_itself(commit):
             await submit(ReleaseVolume(names=("data",), node_id=source, holder="h", moved_to=target))
         await context.until(running_on, 90)
         assert running_on() == [target if commit else source]
-        assert (len(store.state.tasks), store.state.held_volumes()) == (2, [])
+        assert [task.after_hold for task in store.state.tasks if task.desired <= TaskState.RUNNING] == [True]
+        assert store.state.held_volumes() == []
 
     context.run(scenario)
