@@ -142,9 +142,9 @@ class ManagerControl:
         """Stream the merged logs of `tasks`."""
         return self._broker.read(tasks, query)
 
-    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
+    def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are placed where they are, or why they are not running."""
-        result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference))
+        result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference, now))
         return result
 
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:

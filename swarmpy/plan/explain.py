@@ -14,6 +14,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan import liveness, references
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes import global_
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
@@ -68,23 +69,26 @@ class Explanation:
     """The cheapest change that would let a pending task run, or "" if no task is pending."""
     notes: tuple[str, ...] = ()
     """Service-level notes: update progress, slots that stay empty and nodes without a task."""
+    log_task: str = ""
+    """ID of a failed task whose logs may show the cause, or ""."""
 
 
-def explain(state: ClusterState, reference: str) -> Explanation:
+def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
     """Explain a service, task or node, given its full ID, name or unique ID prefix.
 
+    `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
     Raises NotFound, or InvalidArgument if the reference is ambiguous.
     """
-    found = references.find_any(state, reference)
+    found, now = references.find_any(state, reference), max(now, state.at)
     if isinstance(found, Service):
-        return explain_service(state, found)
-    return explain_task(state, found) if isinstance(found, Task) else explain_node(state, found)
+        return explain_service(now, state, found)
+    return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
 
 
 # ---- services
 
 
-def explain_service(state: ClusterState, service: Service) -> Explanation:
+def explain_service(now: int, state: ClusterState, service: Service) -> Explanation:
     """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
     slots, mode = service_slots(state, service), mode_of(service)
     reports = tuple(task_report(state, slot, task) for slot in slots for task in _visible_tasks(state, slot))
@@ -101,9 +105,11 @@ def explain_service(state: ClusterState, service: Service) -> Explanation:
     summary = f"{counts.running} of {counts.desired} tasks running"
     if not mode.rolling:
         summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
+    failing = find_failing(now, state, service, slots)
+    summary += _failure_suffix(failing)
     if remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif counts.converged:
+    elif counts.converged and failing is None:
         summary += ": converged"
     return Explanation(
         "service",
@@ -120,7 +126,14 @@ def explain_service(state: ClusterState, service: Service) -> Explanation:
             *_port_notes(state, service),
             *left_behind(state, (task for slot in slots for task in slot.live)),
         ),
+        log_task=failing.log_task if failing else "",
     )
+
+
+def _failure_suffix(failing: Failing | None) -> str:
+    if failing is None:
+        return ""
+    return f"; {'crash loop: ' if failing.looping else ''}{failing.summary}"
 
 
 def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
@@ -133,6 +146,8 @@ def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
 
 def _update_notes(state: ClusterState, service: Service, slots: list[Slot]) -> list[str]:
     status = service.update
+    if status is not None and status.state == update.ROLLBACK_COMPLETED and not service.previous_spec:
+        return ["the last update failed and was rolled back: the service runs the spec from before it"]
     if status is None or status.state in (update.COMPLETED, update.ROLLBACK_COMPLETED):
         return []
     if status.state in update.PAUSED_STATES:
@@ -178,7 +193,7 @@ def _port_notes(state: ClusterState, service: Service) -> list[str]:
 # ---- tasks
 
 
-def explain_task(state: ClusterState, task: Task) -> Explanation:
+def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
     """Explain one task."""
     service = state.services.get(task.service_id)
     slots = service_slots(state, service) if service is not None else []
@@ -187,11 +202,17 @@ def explain_task(state: ClusterState, task: Task) -> Explanation:
     waits_for_node = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
     nodes = with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else []
     remedy = cheapest_remedy(nodes) if waits_for_node else ""
-    summary = "; ".join(report_entry.waits) or f"{report_entry.state} on node {report_entry.node}, as desired"
+    is_live = task.desired <= TaskState.RUNNING
+    failing = find_failing(now, state, service, [slot]) if service is not None and is_live else None
+    settled = f"{report_entry.state} on node {report_entry.node}{'' if failing else ', as desired'}"
+    summary = ("; ".join(report_entry.waits) or settled) + (
+        f"; its slot {failing.summary}" if failing else ""
+    )
     if service is None:
         summary = f"its service was removed; {summary}"
     if remedy:
         summary += f"; to schedule it: {remedy}"
+    logged = failing.log_task if failing else log_task(task if is_failure(task) else None)
     return Explanation(
         "task",
         task.id,
@@ -202,6 +223,7 @@ def explain_task(state: ClusterState, task: Task) -> Explanation:
         tuple(nodes),
         remedy,
         tuple(left_behind(state, [task])),
+        log_task=logged,
     )
 
 

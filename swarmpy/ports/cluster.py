@@ -86,7 +86,7 @@ class ControlPlane(Protocol):
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
         """Stream the merged logs of `tasks` (full IDs). With `query.follow`, continues until closed."""
 
-    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
+    def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are or are not scheduled; see plan/explain."""
 
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:

@@ -211,7 +211,7 @@ class FakeControl:
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         return self.held
 
-    def explain(self, state: ClusterState, reference: str) -> Mapping[str, Any]:
+    def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         if state.service_named(reference) is None:
             raise NotFound(f"nothing is called {reference}")
         return {"reference": reference, "why": "because"}

@@ -29,6 +29,7 @@ def to_container(container: ObservedContainer) -> Container:
         error=container.error,
         oom_killed=container.oom_killed,
         health=container.health,
+        health_log=container.health_log if container.health == "unhealthy" else "",
         started_at=container.started_at,
         ports=container.ports,
         networks=tuple(name for name, _ in container.networks),

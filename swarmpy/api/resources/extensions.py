@@ -95,7 +95,8 @@ class ExtensionsApi:
         if not reference:
             raise HttpError(400, "missing parameter ref: specify a service, task or node")
         control = self._context.control()
-        return render.json_response(dict(control.explain(await control.read_state(), reference)))
+        state = await control.read_state()
+        return render.json_response(dict(control.explain(state, reference, self._context.clock.now())))
 
     async def add_pools(self, request: web.Request) -> web.Response:
         """Add address pools for networks. The body is {"Add": ["CIDR", ...]}."""

@@ -10,9 +10,10 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.failures import find_failing, is_failure, log_task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
-from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -35,14 +36,12 @@ class ProgressApi:
         ids = dict.fromkeys(body.convert(_ProgressBody, await body.read_object(request)).services)
         state = await self._context.control().read_state()
         found = (state.services[key] for key in ids if key in state.services)
-        return render.json_response({"services": [_progress(state, item) for item in found]})
+        now = max(self._context.clock.now(), state.at)
+        return render.json_response({"services": [_progress(now, state, item) for item in found]})
 
 
-def _is_failure(task: Task) -> bool:
-    """Return whether an exit is a failure. Exit code 0 counts if it causes a restart: the service never stays
-    up.
-    """
-    return bool(task.status.err) or (not task.job and task.view.restart_policy.condition in ("", "any"))
+def _error(task: Task) -> str:
+    return task.status.err or "the container exited with 0"
 
 
 def _update_status(state: ClusterState, service: Service) -> render.Json | None:
@@ -51,19 +50,22 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     """
     if service.update is None:
         return None
-    failed = (task for task in state.tasks_of(service.id) if exited_on_its_own(task) and task.status.err)
+    failed = [task for task in state.tasks_of(service.id) if is_failure(task)]
+    if service.update.state in ("rollback_started", "rollback_completed"):
+        failed = [task for task in failed if task.spec_version != service.spec_version]
     last = max(failed, key=lambda task: task.state_since, default=None)
     return {
         "state": service.update.state,
         "message": service.update.message,
-        "error": last.status.err if last else "",
+        "error": _error(last) if last else "",
+        "log_task": log_task(last),
     }
 
 
-def _progress(state: ClusterState, service: Service) -> render.Json:
+def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
     counts = compute_progress(state, service)
     tasks = [task for task in state.tasks_of(service.id) if task.spec_version == service.spec_version]
-    failed = [task for task in tasks if exited_on_its_own(task) and _is_failure(task)]
+    failed = [task for task in tasks if is_failure(task)]
     pending = (task for task in tasks if task.status.state == TaskState.PENDING)
     return {
         "id": service.id,
@@ -71,6 +73,7 @@ def _progress(state: ClusterState, service: Service) -> render.Json:
         "job": not mode_of(service).rolling,
         "total": counts.total,
         "running": counts.current,
+        "outdated": counts.running - counts.current,
         "completed": counts.completed,
         "converged": counts.converged,
         "finished": count_finished_slots(state, service),
@@ -78,11 +81,12 @@ def _progress(state: ClusterState, service: Service) -> render.Json:
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
+        "failing": msgspec.to_builtins(find_failing(now, state, service, service_slots(state, service))),
         "failures": [
             {
                 "task": task.id,
                 "slot": str(task.slot_key),
-                "error": task.status.err or "the container exited with 0",
+                "error": _error(task),
             }
             for task in sorted(failed, key=lambda item: item.state_since)
         ],

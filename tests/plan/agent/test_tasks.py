@@ -163,6 +163,13 @@ def test_orphans_wait_for_complete_assignment() -> None:
     assert decide(None, container("running"), complete=False) == []
 
 
+def test_health_check_output_is_one_bounded_line() -> None:
+    sick = container("running", health="unhealthy", health_log="\x1b\n" + "x" * 4000 + "\nrefused\n")
+    report, _ = decide(local(TaskState.RUNNING), sick)
+    assert isinstance(report, n.Report)
+    assert report.stop_reason == f"unhealthy container: health check output: {'x' * 100}...{'x' * 89} refused"
+
+
 def test_unhealthy_is_stopped_and_then_failed() -> None:
     task = local(TaskState.RUNNING)
     said, stop = decide(task, container("running", health="unhealthy"))

@@ -49,6 +49,7 @@ class Container(msgspec.Struct, frozen=True):
     error: str = ""
     oom_killed: bool = False
     health: str = ""
+    health_log: str = ""
     ports: tuple[tuple[str, int, int], ...] = ()
     networks: tuple[str, ...] = ()
     """Names of the connected networks."""

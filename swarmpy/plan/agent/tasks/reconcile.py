@@ -49,6 +49,8 @@ UNHEALTHY = "unhealthy container"
 """Docker's error for a container that failed its health check."""
 MAX_ERROR_LENGTH = 1000
 """Maximum characters in a task error. Engine errors can quote a whole command, and every status is stored."""
+MAX_HEALTH_OUTPUT = 200
+"""Maximum characters of a failed health check's output in a task error."""
 
 
 def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
@@ -170,7 +172,7 @@ def _next_status(
     now: int, local: LocalTask, state: TaskState, message: str, container: Container | None, err: str = ""
 ) -> TaskStatus:
     """Return the next status, with details from `container` or else from the previous status."""
-    old, err = local.status, err[:MAX_ERROR_LENGTH]
+    old, err = local.status, _shorten(err, MAX_ERROR_LENGTH)
     if container is None:
         return msgspec.structs.replace(old, state=state, at=now, message=message, err=err, pid=0, ports=())
     ended = not container.alive and container.state != "created"
@@ -184,6 +186,20 @@ def _next_status(
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
     )
+
+
+def _shorten(text: str, limit: int) -> str:
+    """Shorten `text` in the middle, because a chain of errors ends with its cause."""
+    if len(text) <= limit:
+        return text
+    head = limit // 2
+    return f"{text[:head]}...{text[head + 3 - limit :]}"
+
+
+def _unhealthy_reason(container: Container) -> str:
+    """Return Docker's error, followed by the check's last output as one line of printable text."""
+    output = " ".join("".join(char if char.isprintable() else " " for char in container.health_log).split())
+    return f"{UNHEALTHY}: health check output: {_shorten(output, MAX_HEALTH_OUTPUT)}" if output else UNHEALTHY
 
 
 def _ports(container: Container) -> tuple[PortStatus, ...]:
@@ -289,7 +305,7 @@ def _plan_created(
 def _plan_alive(now: int, local: LocalTask, container: Container) -> tuple[Action, ...]:
     actions: list[Action] = []
     state = local.status.state
-    reason = UNHEALTHY if container.health == "unhealthy" else container.link_error
+    reason = _unhealthy_reason(container) if container.health == "unhealthy" else container.link_error
     if local.stop_reason or reason:
         if not local.stop_reason:
             stopping = msgspec.structs.replace(local.status, container_id=container.id)

@@ -1,0 +1,104 @@
+"""Crash loop detection: the failures from which a service has not yet recovered, and their cause.
+
+Everything derives from the retained task history. The reaper trims it, so a count may be a lower bound.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.plan.orchestrator.slots import Slot, is_dirty
+from swarmpy.state.snapshot import ClusterState
+
+MIN_STABLE, MAX_STABLE = 10 * SECOND, 300 * SECOND
+"""A slot has recovered once its task has run twice as long as the failed ones did, within these bounds."""
+_EXIT_ERROR = re.compile(r"task: non-zero exit \((-?\d+)\)(.*)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Failing:
+    """The failures of the slots that have not recovered."""
+
+    summary: str
+    """For example "failed 3 times, last exit code 1"."""
+    cause: str
+    count: int
+    exact: bool
+    """False if earlier failures may have been trimmed from the task history."""
+    looping: bool
+    """Whether one slot has failed more than once in a row."""
+    log_task: str
+    """ID of the task that failed last, or "" if it had no container."""
+
+
+def is_failure(task: Task) -> bool:
+    """Return whether the task failed. Exit code 0 counts if it causes a restart: the service never stays
+    up.
+    """
+    restarts = not task.job and task.view.restart_policy.condition in ("", "any")
+    return exited_on_its_own(task) and (bool(task.status.err) or restarts)
+
+
+def log_task(task: Task | None) -> str:
+    """Return the task's ID if it may have logs, or else ""."""
+    return task.id if task is not None and task.status.container_id else ""
+
+
+def find_failing(now: int, state: ClusterState, service: Service, slots: Iterable[Slot]) -> Failing | None:
+    """Summarize the failures of the current spec in `slots`. Returns None if all slots have recovered."""
+    failed: list[Task] = []
+    exact, looping = True, False
+    for slot in slots:
+        history = [task for task in slot.tasks if not is_dirty(service, task, state.nodes.get(task.node_id))]
+        if not history:
+            continue
+        streak, newest = _failure_streak(history), history[-1]
+        trimmed = any(task.replaces and task.replaces not in state.tasks for task in streak)
+        if not streak:  # only a restart has a delay, so it shows even if no history is kept
+            trimmed = bool(newest.not_before) and not newest.job and newest.replaces not in state.tasks
+        if (streak or trimmed) and not _has_recovered(now, newest, streak):
+            failed += streak
+            exact, looping = exact and not trimmed, looping or len(streak) > 1
+    if not failed:
+        cause = "the task history is too short to show why"
+        return None if exact else Failing(f"restarted recently; {cause}", cause, 0, False, False, "")
+    last = max(failed, key=lambda task: task.state_since)
+    times = f"{'' if exact else 'at least '}{len(failed)} {'time' if len(failed) == 1 else 'times'}"
+    cause = describe_cause(last)
+    return Failing(f"failed {times}, last {cause}", cause, len(failed), exact, looping, log_task(last))
+
+
+def describe_cause(task: Task) -> str:
+    """Describe why a task ended, as "exit code N[: reason]" or "error: reason"."""
+    if match := _EXIT_ERROR.fullmatch(task.status.err):
+        return f"exit code {match[1]}{match[2]}"
+    return f"error: {task.status.err}" if task.status.err else "exit code 0"
+
+
+def _failure_streak(history: list[Task]) -> list[Task]:
+    """Return a slot's failed tasks since it was last stable, newest first."""
+    streak: list[Task] = []
+    for task in reversed(history):
+        if is_failure(task):
+            streak.append(task)
+        elif task.status.state == TaskState.COMPLETE or task.ran_for >= _stable_after(streak):
+            break
+        if task.ran_for >= MAX_STABLE:
+            break
+    return streak
+
+
+def _stable_after(streak: list[Task]) -> int:
+    """Return how long (ns) a task must run to end the streak. A crash after a stable run sets no pattern."""
+    longest = max((task.ran_for for task in streak if task.ran_for < MAX_STABLE), default=0)
+    return min(max(2 * longest, MIN_STABLE), MAX_STABLE)
+
+
+def _has_recovered(now: int, newest: Task, streak: list[Task]) -> bool:
+    return newest.status.state == TaskState.RUNNING and now - newest.state_since >= _stable_after(streak)
