@@ -112,12 +112,13 @@ class Client:
                 "swarmpy daemon's socket"
             ) from None
 
-    def stream(self, path: str, query: dict[str, str]) -> Iterator[bytes]:
-        """Yield the chunks of a streaming response as they arrive."""
+    def stream(self, path: str, query: dict[str, str], *, keep_timeout: bool = False) -> Iterator[bytes]:
+        """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
         response = self._send_request("GET", path, None, query, None)
         if response.status >= 400:
             raise ApiError(response.status, _error_message(self._read_body(response), response))
-        self._connection.disable_timeout()
+        if not keep_timeout:
+            self._connection.disable_timeout()
         while True:
             try:
                 chunk = response.read1(65536)

@@ -130,6 +130,21 @@ UPDATE = """
 --publish-rm 80/udp --publish-rm target=80,published=1
 --publish-rm 79-81
 --publish-rm 8079-8080:79-80
+--env-rm A=1 --label-rm a=1 --container-label-rm c=d
+--env-rm A --env-add A=2 --label-rm a --label-add a=2 --container-label-rm c --container-label-add c=e
+--env-add UNSET_HERE --env-add B=3 --env-add B=4
+--sysctl-rm net.core.somaxconn=5 --ulimit-rm core=1
+--sysctl-rm net.core.somaxconn --sysctl-add net.core.somaxconn=2
+--ulimit-rm core --ulimit-add core=2
+--host-add db:10.0.0.1 --host-add other:10.0.0.9 --host-add db:10.0.0.5
+--host-rm db --host-add db:10.0.0.1
+--host-rm db=10.0.0.5
+--group-add wheel --constraint-add node.labels.a==b --placement-pref-add spread=node.labels.zone
+--group-add g --group-rm g --constraint-add node.id==x --constraint-rm node.id==x --dns-add 1.1.1.1 --dns-rm 1.1.1.1
+--constraint-rm "node.labels.a == b" --mount-rm v
+--mount-rm /v --mount-add type=volume,source=v2,target=/v
+--publish-add 9090:80
+--cap-drop NET_ADMIN --cap-add NET_RAW --cap-add KILL --cap-drop KILL
 --with-registry-auth
 --oom-score-adj 0
 """.strip().splitlines()

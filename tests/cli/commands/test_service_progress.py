@@ -16,7 +16,7 @@ import pytest
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.logs import parse_since, read_frames
-from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar, truncate_error
+from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar
 from swarmpy.cli.parser.definitions import CommandError
 from tests.cli.conftest import Run, start
 from tests.cli.fake_cluster import NODE_X
@@ -73,7 +73,10 @@ def test_update_status_ends_wait_like_docker(status: dict[str, str], daemon: Fak
             "Mode": {"Replicated": {"Replicas": 1}}, "UpdateConfig": {"Monitor": 10000000}})  # fmt: skip
         daemon.cluster.services[service["ID"]]["UpdateStatus"] = copy.deepcopy(status)
         done = run("service", "update", "--force", "a")
-        shown.append((done.code, drop_repeats(done.out), done.err))
+        errors = [
+            line for line in done.err.splitlines() if not line.startswith("Warning: ")
+        ]  # only swarmpy's
+        shown.append((done.code, drop_repeats(done.out), errors))
     assert shown[1] == shown[0]
 
 
@@ -186,7 +189,6 @@ def test_terminal_lines_are_redrawn_in_place() -> None:
         "\x1b[2A\x1b[2K\roverall progress: 1 out of 1 tasks\n\x1b[1B"
     )
     assert render_bar(9, 9) == "[" + "=" * 50 + "]"
-    assert truncate_error("x" * 100) == "x" * 74 + "…"
 
 
 def test_interrupted_wait_leaves_service_running(daemon: FakeDaemon, env: dict[str, str]) -> None:

@@ -49,6 +49,19 @@ def test_unchanged_restarting_service_is_awaited():
     assert (rollout.done, rollout.text) == (False, "1/1 running, verifying")
 
 
+def test_crash_looping_service_is_not_done_while_it_happens_to_run():
+    rollout = RolloutProgress(unchanged=True)
+    failing = {"failing": {"looping": True, "summary": "failed 2 times, last exit code 3"}}
+    rollout.observe(STARTING | UP | crash(2) | failing | {"update": {"state": "completed"}}, 1)
+    assert (rollout.done, rollout.text) == (False, "1/1 running, failed 2 times, last exit code 3")
+
+
+def test_unchanged_service_with_paused_update_fails():
+    rollout = RolloutProgress(unchanged=True)
+    rollout.observe(STARTING | {"update": {"state": "paused", "message": "paused"}}, 1)
+    assert (rollout.failed, rollout.text) == (True, "failed: paused")
+
+
 def test_secret_flag():
     assert parse_file_reference("pw") == {
         "Name": "pw",

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
+from swarmpy.cli.commands.service.outcome import idle_rollback_warning, paused_update_warning
 from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -202,6 +203,8 @@ def send_update(
     response = client.call("POST", path, service["Spec"], query=query, headers=headers)
     for warning in (response or {}).get("Warnings") or []:
         warn(warning)
+    if note := idle_rollback_warning(service) if "rollback" in query else paused_update_warning(service):
+        warn(note)
 
 
 def _scale_one(client: Client, reference: str, number: str) -> None:
@@ -270,5 +273,5 @@ def rollback(parsed: ParsedArgs) -> int:
     if not parsed.get_bool("detach"):
         from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait_for_service(client, reference, quiet=parsed.get_bool("quiet"))
+        wait_for_service(client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=True)
     return 0

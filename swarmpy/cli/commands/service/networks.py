@@ -6,6 +6,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
+from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 
 Attachments = list[dict[str, Any]]
@@ -29,7 +30,10 @@ def update_attachments(client: Client, spec: Spec, to_add: Attachments, to_remov
     template = ensure_section(spec, "TaskTemplate")
     current = template.get("Networks") or spec.get("Networks") or []
     spec.pop("Networks", None)
-    removed_ids = {resolve_network_id(client, reference) for reference in dict.fromkeys(to_remove)}
+    removed_ids = {resolve_network_id(client, reference): reference for reference in dict.fromkeys(to_remove)}
+    for network_id, reference in removed_ids.items():
+        if all(entry["Target"] != network_id for entry in current):
+            warn(f"Warning: --network-rm {reference} has no effect: the service is not attached to it")
     networks = [entry for entry in current if entry["Target"] not in removed_ids]
     for item in to_add:
         target = resolve_network_id(client, item["Target"])

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import sys
 import time
+import unicodedata
 from collections.abc import Callable
 from typing import Any, TextIO
 
 from swarmpy.cli.client import Client, path_segment
+from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
 from swarmpy.cli.format.human import escape_control, short_id
+from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 
 POLL_INTERVAL = 0.2
 DEFAULT_MONITOR = 5_000_000_000
 MAX_PROGRESS_BARS = 20
-ERROR_WIDTH = 75
+DEFAULT_COLUMNS = 80
 BAR_WIDTH = 50
 STATE_ORDER = {
     state: number
@@ -49,32 +53,59 @@ Task = dict[str, Any]
 
 
 class ProgressWriter:
-    """Writes progress lines identified by key. Set `plain` when the output is not a terminal."""
+    """Writes progress lines identified by key. Set `plain` when the output is not a terminal.
+
+    A line that wraps cannot be redrawn in place, so its full text is printed once, above the progress lines.
+    """
 
     def __init__(self, stream: TextIO, *, plain: bool) -> None:
         self._stream = stream
         self._plain = plain
-        self._rows: dict[str, int] = {}
+        self._rows: dict[str, str] = {}
         self._last_output: dict[str, str] = {}
+        self._printed_in_full: set[str] = set()
 
     def update_line(self, key: str, text: str, progress_bar: str = "") -> None:
         """Set the line for `key`, skipping the write if it is unchanged."""
-        display = f"{key}: {text}"
+        display = escape_control(f"{key}: {text}".replace("\n", " ").replace("\t", " "))
         full_line = display + progress_bar
         if self._last_output.get(key) == full_line or (self._plain and progress_bar):
             return  # progress bars are only drawn on a terminal
         self._last_output[key] = full_line
         if self._plain:
-            self._stream.write(display + "\n")
-        elif key in self._rows:
-            up = len(self._rows) - self._rows[key]
-            self._stream.write(f"\x1b[{up}A\x1b[2K\r{full_line}\n")
+            self.print_line(display)
+            return
+        row = _fit(full_line, self._columns() - 1)
+        if row != full_line and not progress_bar and text not in self._printed_in_full:
+            self._printed_in_full.add(text)
+            self._above_rows(self.print_line, display)
+        if key in self._rows:
+            up = len(self._rows) - list(self._rows).index(key)
+            self._stream.write(f"\x1b[{up}A\x1b[2K\r{row}\n")
             if up > 1:
                 self._stream.write(f"\x1b[{up - 1}B")
         else:
-            self._rows[key] = len(self._rows)
-            self._stream.write(f"\x1b[2K\r{full_line}\n")
+            self._stream.write(f"\x1b[2K\r{row}\n")
+        self._rows[key] = row
         self._stream.flush()
+
+    def report(self, text: str) -> None:
+        """Print to stderr, even with --quiet, without disturbing the progress lines."""
+        self._above_rows(warn, text)
+
+    def _above_rows(self, write: Callable[[str], None], text: str) -> None:
+        if self._rows:
+            self._stream.write(f"\x1b[{len(self._rows)}A\r\x1b[J")
+            self._stream.flush()
+        write(text)
+        for row in self._rows.values():
+            self.print_line(row)
+
+    def _columns(self) -> int:
+        try:
+            return os.get_terminal_size(self._stream.fileno()).columns or DEFAULT_COLUMNS
+        except OSError:
+            return DEFAULT_COLUMNS
 
     def print_line(self, text: str) -> None:
         """Print a line below the progress lines."""
@@ -96,14 +127,20 @@ class QuietProgressWriter(ProgressWriter):
 
 
 def wait_for_service(
-    client: Client, reference: str, *, quiet: bool, now: Callable[[], float] = time.monotonic
-) -> None:
+    client: Client,
+    reference: str,
+    *,
+    quiet: bool,
+    manual_rollback: bool = False,
+    now: Callable[[], float] = time.monotonic,
+) -> bool:
     """Wait until the service has converged and stayed stable for its monitor period, or until Ctrl-C.
 
-    Raises CommandError if its update or rollback is paused.
+    Returns whether the change was rolled back, which is not news after a `manual_rollback`. Raises
+    CommandError if the update or rollback is paused.
     """
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=not sys.stdout.isatty())
-    progress = ServiceProgress(reference, writer, now)
+    progress = ServiceProgress(reference, writer, now, manual_rollback=manual_rollback)
     try:
         while not progress.poll(client):
             time.sleep(POLL_INTERVAL)
@@ -111,14 +148,25 @@ def wait_for_service(
         if not progress.converged:
             writer.print_line("Operation continuing in background.")
             writer.print_line(f"Use `swarmpy service ps {reference}` to check progress.")
+    return progress.outcome.rolled_back
 
 
 class ServiceProgress:
     """Tracks and displays one service's convergence."""
 
-    def __init__(self, reference: str, writer: ProgressWriter, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        reference: str,
+        writer: ProgressWriter,
+        now: Callable[[], float],
+        *,
+        manual_rollback: bool = False,
+    ) -> None:
         self.reference = reference
         self.converged = False
+        self.outcome = OutcomeReporter(writer.report)
+        self._manual_rollback = manual_rollback
+        self._failure_shown = False
         self._writer = writer
         self._now = now
         self._converged_at: float | None = None
@@ -131,6 +179,20 @@ class ServiceProgress:
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
+        state = (service.get("UpdateStatus") or {}).get("State", "")
+        if state.startswith("rollback") and not self._manual_rollback:
+            self.outcome.rollback(client, service)
+        if state.endswith("paused"):
+            self.outcome.update_failure(client, read_status(client, service["ID"]))
+        if not self._poll_tasks(client, service):
+            return False
+        status = read_status(client, service["ID"])
+        if (status.get("update") or {}).get("state", state) not in (state, "completed"):
+            return False  # the update failed at the last moment
+        self.outcome.shortfall(client, status)
+        return True
+
+    def _poll_tasks(self, client: Client, service: dict[str, Any]) -> bool:
         spec = service["Spec"]
         updated = self._check_update_status(service.get("UpdateStatus") or {})
         if updated and not self._initialized:  # already complete: return silently, like the docker CLI
@@ -151,8 +213,18 @@ class ServiceProgress:
         if mode.get("ReplicatedJob") is not None or mode.get("GlobalJob") is not None:
             return self._show_job(client, service, tasks)
         self.converged = self._show_tasks(spec, tasks, nodes)
+        if any(task["Status"]["State"] in ("failed", "rejected", "complete") for task in tasks):
+            self._show_failures(client, read_status(client, service["ID"]))
         self._verify_stable(monitor)
         return updated and not (was_converged or self.converged)
+
+    def _show_failures(self, client: Client, status: dict[str, Any]) -> None:
+        self.outcome.failures(client, status)
+        if status.get("failing"):
+            self._failure_shown = True
+            self._writer.update_line("tasks", status["failing"]["summary"])
+        elif self._failure_shown:
+            self._writer.update_line("tasks", "no longer failing")
 
     def _check_update_status(self, status: dict[str, Any]) -> bool:
         """Process the update status. Returns True if the update is complete and only the stability check
@@ -217,10 +289,17 @@ class ServiceProgress:
             self._show_task(
                 short_id(str(key)) if is_global else self._slot_label(key, desired_count), task, desired_count
             )
+        if desired_count > MAX_PROGRESS_BARS:
+            self._show_first_error(latest)
         if not self._done:
             self._show_overall(running, desired_count)
             self._done = running == desired_count
         return running == desired_count
+
+    def _show_first_error(self, latest: dict[Any, Task]) -> None:
+        """Display one error for a service that is too large for a line per task."""
+        if error := next(filter(None, (task["Status"].get("Err") for task in latest.values())), ""):
+            self._writer.update_line("last error", error)
 
     def _initialize(self, is_global: bool, desired_count: int) -> bool:
         """Draw the initial lines in order. Returns False while there is nothing to draw."""
@@ -246,7 +325,7 @@ class ServiceProgress:
         if self._done or desired_count > MAX_PROGRESS_BARS or not key:
             return
         if status.get("Err"):
-            self._writer.update_line(key, truncate_error(status["Err"]))
+            self._writer.update_line(key, status["Err"])
         elif (
             STATE_ORDER.get(task.get("DesiredState", ""), 99) <= RUNNING
             and STATE_ORDER.get(status["State"], 99) <= RUNNING
@@ -274,8 +353,11 @@ class ServiceProgress:
                 "active tasks", f"{active} out of {min(job['MaxConcurrent'], total - complete)} tasks"
             )
         for slot_key, task in latest.items() if total <= MAX_PROGRESS_BARS else ():
-            text = truncate_error(task["Status"].get("Err", "")) or task["Status"]["State"].ljust(STATE_WIDTH)
+            text = task["Status"].get("Err") or task["Status"]["State"].ljust(STATE_WIDTH)
             self._writer.update_line(f"{slot_key + 1}/{total}" if job else short_id(slot_key), text)
+        if total > MAX_PROGRESS_BARS:
+            self._show_first_error(latest)
+        self._show_failures(client, statuses[0])
         if statuses[0]["gave_up"] and not active and complete < total:
             reason = statuses[0]["failures"][-1]["error"] if statuses[0]["failures"] else "a task was stopped"
             raise CommandError(
@@ -322,10 +404,14 @@ def _latest_per_slot(tasks: list[Task], key: str, nodes: set[str] | None) -> dic
     return latest
 
 
-def truncate_error(error: str) -> str:
-    """Shorten an error to one line of at most 75 characters."""
-    text = error.replace("\n", " ")
-    return text if len(text) <= ERROR_WIDTH else text[: ERROR_WIDTH - 1] + "…"
+def _fit(line: str, columns: int) -> str:
+    """Shorten a line to `columns` terminal cells."""
+    used = 0
+    for index, char in enumerate(line):
+        used += 2 if unicodedata.east_asian_width(char) in "WF" else 1
+        if used > columns:
+            return line[: max(index - 1, 0)] + "…"
+    return line
 
 
 def render_bar(step: int, total: int) -> str:

@@ -5,6 +5,7 @@ Fields that no flag changes are written back as read, including fields unknown t
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from typing import Any
 
@@ -12,14 +13,17 @@ from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_resources
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
+from swarmpy.cli.commands.service.list_warnings import list_edit_warnings
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
 from swarmpy.cli.commands.service.spec import (
     Spec,
     apply_fields,
     apply_volume_affinity,
     ensure_section,
+    get_field,
     set_field,
 )
+from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
@@ -33,6 +37,8 @@ _ROLLBACK_FLAGS = {"rollback", "detach", "quiet"}
 
 def update(parsed: ParsedArgs) -> int:
     """Update a service, print its reference, and wait for it to converge."""
+    if parsed.get_bool("fail-on-rollback") and parsed.get_bool("detach"):
+        raise CommandError("--fail-on-rollback must wait for the update to finish: omit --detach")
     client = Client(parsed.host)
     reference = parsed.args[0]
     service = client.get(f"/services/{path_segment(reference)}")
@@ -42,7 +48,10 @@ def update(parsed: ParsedArgs) -> int:
         if parsed.given - _ROLLBACK_FLAGS:
             raise CommandError("other flags may not be combined with --rollback")
         query["rollback"] = "previous"
+    before = copy.deepcopy(service["Spec"])
     apply_update_flags(service["Spec"], parsed)
+    for note in list_edit_warnings(before, service["Spec"], parsed):
+        warn(f"Warning: {escape_control(note)}")
     for note in mount_notes(parsed.get_list("mount-add")):
         warn(note)
     if parsed.has("network-add", "network-rm"):
@@ -65,12 +74,30 @@ def update(parsed: ParsedArgs) -> int:
 
         resolve_image(client, service["Spec"], auth, query_registry=not parsed.get_bool("no-resolve-image"))
     send_update(client, service, query, headers)
+    if parsed.has("image") and not service.get("JobStatus"):
+        _warn_if_image_is_stale(before, service["Spec"])
     echo(reference)
     if not parsed.get_bool("detach"):
         from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait_for_service(client, reference, quiet=parsed.get_bool("quiet"))
+        rolled_back = wait_for_service(
+            client, reference, quiet=parsed.get_bool("quiet"), manual_rollback="rollback" in query
+        )
+        if rolled_back and parsed.get_bool("fail-on-rollback"):
+            raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
     return 0
+
+
+def _warn_if_image_is_stale(before: Spec, after: Spec) -> None:
+    """Warn if --image replaces no task because, without a digest, a tag that has moved looks unchanged."""
+    image = str(get_field(after, f"{_CONTAINER}.Image"))
+    if "@" not in image and all(
+        before.get(part) == after.get(part) for part in ("TaskTemplate", "EndpointSpec")
+    ):
+        warn(
+            f"Warning: no task is replaced: the service already uses {escape_control(image)}, and without a "
+            "digest a new image under that tag goes unnoticed; add --force to restart the tasks"
+        )
 
 
 def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
@@ -97,14 +124,6 @@ def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.get_bool("force"):
         template = ensure_section(spec, "TaskTemplate")
         template["ForceUpdate"] = int(template.get("ForceUpdate") or 0) + 1
-
-
-def _get_field(spec: Spec, path: str) -> Any:
-    """Return the value at a dotted path without creating it."""
-    value: Any = spec
-    for name in path.split("."):
-        value = (value or {}).get(name)
-    return value
 
 
 def _update_replicas(spec: Spec, parsed: ParsedArgs) -> None:
@@ -135,7 +154,7 @@ def _update_labels(spec: Spec, parsed: ParsedArgs) -> None:
                 text.partition("=")[0] if flag == "sysctl" else text for text in parsed.get_list(f"{flag}-rm")
             }
             remaining = {
-                key: value for key, value in (_get_field(spec, path) or {}).items() if key not in removed
+                key: value for key, value in (get_field(spec, path) or {}).items() if key not in removed
             }
             set_field(spec, path, {**remaining, **parse_key_values(parsed.get_list(f"{flag}-add"))})
 
@@ -147,7 +166,7 @@ def _update_lists(spec: Spec, parsed: ParsedArgs) -> None:
         ("constraint", "TaskTemplate.Placement.Constraints"),
     ):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
-            merged = [*(_get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            merged = [*(get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
             set_field(
                 spec, path, sorted(item for item in merged if item not in parsed.get_list(f"{flag}-rm"))
             )
@@ -173,7 +192,7 @@ def _update_env(spec: Spec, parsed: ParsedArgs) -> None:
             spec,
             path,
             _merge_by_key(
-                _get_field(spec, path) or [],
+                get_field(spec, path) or [],
                 parsed.get_list("env-add"),
                 set(parsed.get_list("env-rm")),
                 _key_of,
@@ -189,7 +208,7 @@ def _update_mounts(spec: Spec, parsed: ParsedArgs) -> None:
     targets = [item["Target"] for item in added]
     if len(set(targets)) < len(targets):
         raise CommandError("duplicate mount target")
-    mounts = _merge_by_key(_get_field(spec, path) or [], added, set(), lambda item: str(item["Target"]))
+    mounts = _merge_by_key(get_field(spec, path) or [], added, set(), lambda item: str(item["Target"]))
     mounts = [mount for mount in mounts if mount["Target"] not in parsed.get_list("mount-rm")]
     set_field(spec, path, sorted(mounts, key=lambda item: (item.get("Source") or "", item["Target"])))
 
@@ -198,7 +217,7 @@ def _update_dns(spec: Spec, parsed: ParsedArgs) -> None:
     for flag, name in (("dns", "Nameservers"), ("dns-search", "Search"), ("dns-option", "Options")):
         if parsed.has(f"{flag}-add", f"{flag}-rm"):
             path = f"{_CONTAINER}.DNSConfig.{name}"
-            merged = [*(_get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
+            merged = [*(get_field(spec, path) or []), *parsed.get_list(f"{flag}-add")]
             set_field(
                 spec, path, sorted({item for item in merged if item not in parsed.get_list(f"{flag}-rm")})
             )
@@ -212,7 +231,7 @@ def _update_hosts(spec: Spec, parsed: ParsedArgs) -> None:
         (name, address) for name, _, address in (text.partition(":") for text in parsed.get_list("host-rm"))
     ]
     result: dict[str, None] = {}
-    for entry in _get_field(spec, f"{_CONTAINER}.Hosts") or []:
+    for entry in get_field(spec, f"{_CONTAINER}.Hosts") or []:
         address, *names = entry.split()
         names = [
             item for item in names if not any(name == item and ip in ("", address) for name, ip in removed)
@@ -227,7 +246,7 @@ def _update_placement(spec: Spec, parsed: ParsedArgs) -> None:
     if parsed.has("placement-pref-add", "placement-pref-rm"):
         path = "TaskTemplate.Placement.Preferences"
         removed = parsed.get_list("placement-pref-rm")
-        remaining = [item for item in _get_field(spec, path) or [] if item not in removed]
+        remaining = [item for item in get_field(spec, path) or [] if item not in removed]
         set_field(spec, path, [*remaining, *parsed.get_list("placement-pref-add")])
 
 
@@ -239,7 +258,7 @@ def _update_generic_resources(spec: Spec, parsed: ParsedArgs) -> None:
         return str((one.get("DiscreteResourceSpec") or one.get("NamedResourceSpec"))["Kind"])
 
     merged = _merge_by_key(
-        _get_field(spec, _GENERIC_RESOURCES) or [],
+        get_field(spec, _GENERIC_RESOURCES) or [],
         check_generic_resources(parsed.get_list("generic-resource-add")),
         set(),
         kind,
@@ -270,7 +289,7 @@ def _update_ports(spec: Spec, parsed: ParsedArgs) -> None:
     if not parsed.has("publish-add", "publish-rm"):
         return
     removed = {_port_key(item)[1:] for item in parsed.get_list("publish-rm")}
-    old = _get_field(spec, "EndpointSpec.Ports") or []
+    old = get_field(spec, "EndpointSpec.Ports") or []
     ports = {_port_key(item): item for item in old if _port_key(item)[1:] not in removed}
     extended = {_port_key(item) for item in old if any(_port_extensions(item))}
     for one in parsed.get_list("publish-add"):
@@ -290,7 +309,7 @@ def _update_ulimits(spec: Spec, parsed: ParsedArgs) -> None:
         path = f"{_CONTAINER}.Ulimits"
         removed = {_key_of(text) for text in parsed.get_list("ulimit-rm")}
         merged = _merge_by_key(
-            _get_field(spec, path) or [],
+            get_field(spec, path) or [],
             parsed.get_list("ulimit-add"),
             removed,
             lambda item: str(item["Name"]),

@@ -62,7 +62,8 @@ def deploy(parsed: ParsedArgs) -> int:
         warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
-    deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
+    existing = list_stack_objects(client, name, "/services")
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _pin_images(client.host, stack.services, deployed, auth, resolve)
     steps = _send_deploy(client, name, stack, auth, parsed)
     for step in steps:
@@ -73,6 +74,7 @@ def deploy(parsed: ParsedArgs) -> int:
             )
     for orphan in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
         warn(f"Warning: service {orphan} is no longer in the file and keeps running: --prune removes it")
+    _warn_of_paused_updates(existing, steps)
     if parsed.get_bool("plan"):
         _print_plan(steps)
         return 0
@@ -86,6 +88,17 @@ def deploy(parsed: ParsedArgs) -> int:
             client, [step["id"] for step in services], quiet=parsed.get_bool("quiet"), unchanged=unchanged
         )
     return 0
+
+
+def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -> None:
+    actions = {step["name"]: step["action"] for step in steps if step["kind"] == "service"}
+    for service in services:
+        name, state = service["Spec"]["Name"], (service.get("UpdateStatus") or {}).get("State", "")
+        if state.endswith("paused") and actions.get(name) == "keep":
+            warn(
+                f"Warning: service {name} matches the file, but its update is paused and old tasks may still "
+                f"run: 'swarmpy service update {name}' resumes it"
+            )
 
 
 def _send_deploy(
@@ -147,10 +160,12 @@ def _pin_images(
     registry outage restarts nothing.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
+    kept: set[str] = set()
     for spec in services:
         image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})
         unchanged = old.get("Labels", {}).get(IMAGE_LABEL) == image
         if unchanged:
+            kept.add(spec["Name"])
             _pin_image(
                 spec,
                 _container_spec(old)["Image"],
@@ -169,6 +184,8 @@ def _pin_images(
     for ((image, _), specs), resolved in zip(lookups.items(), results, strict=True):
         if resolved is None:
             warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
+            for name in (spec["Name"] for spec in specs if spec["Name"] in kept):
+                warn(f"Warning: service {name} keeps its deployed image, even if the tag has moved")
             continue
         for spec in specs:
             _pin_image(spec, *resolved)

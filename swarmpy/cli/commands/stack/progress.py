@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarmpy.cli.client import Client
+from swarmpy.cli.commands.service.outcome import OutcomeReporter
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
@@ -50,15 +51,18 @@ class RolloutProgress:
         converged = status["converged"] or (
             status["finished"] and up == status["total"] and state != "updating"
         )
-        if state in ("paused", "rollback_paused", "rollback_completed") and not self.unchanged:
-            cause = error or status["update"].get("error")
+        failing = status.get("failing") or {}
+        stuck = state.endswith("paused") and not converged
+        if stuck or (state in ("paused", "rollback_paused", "rollback_completed") and not self.unchanged):
+            cause = status["update"].get("error") or error
             self._fail(status["update"]["message"] + (f"; last failure: {cause}" if cause else ""))
         elif state == "rollback_started":
             self.text += f", {status['update']['message']}"
-        elif converged:
+        elif converged and not failing.get("looping"):
             self._up_since = now if self._up_since is None else self._up_since
             stayed_up = self.unchanged and not self._was_down
-            verified = stayed_up or status["job"] or state == "completed" or not status["running"]
+            monitored = (stayed_up or state == "completed") and not failing
+            verified = monitored or status["job"] or not status["running"]
             self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
             self.text += "" if self.done else ", verifying"
         else:
@@ -72,17 +76,18 @@ class RolloutProgress:
         for failure in new_failures:
             self._failures.setdefault(failure["slot"], {})[failure["task"]] = now
         self._pending_since = (self._pending_since or now) if status["pending"] else None
+        summary = (status.get("failing") or {}).get("summary")
         slots = [list(self._failures[item["slot"]].values()) for item in new_failures]
         if status["gave_up"]:
             self._fail(f"{error or 'its task was stopped'}; the restart policy allows no further attempt")
         elif any(
             len(times) >= MAX_SLOT_FAILURES and now - times[0] >= MIN_FAILING_SECONDS for times in slots
         ):
-            self._fail(f"its tasks keep failing: {error}")
+            self._fail(f"its tasks keep failing: {summary or error}")
         elif self._pending_since is not None and now - self._pending_since >= PENDING_TIMEOUT:
             self._fail(status["pending"])
         elif status["pending"] or error:
-            self.text += f", {status['pending'] or 'last failure: ' + error}"
+            self.text += f", {status['pending'] or summary or 'last failure: ' + error}"
 
     def _fail(self, reason: str) -> None:
         self.text, self.done, self.failed = f"failed: {reason}", True, True
@@ -95,6 +100,7 @@ def wait_for_services(
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
     plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
+    outcomes = {key: OutcomeReporter(writer.report) for key in waiting}
     failures: list[str] = []
     try:
         while waiting:
@@ -102,8 +108,10 @@ def wait_for_services(
             for status in statuses:
                 rollout = waiting[status["id"]]
                 rollout.observe(status, time.monotonic())
-                writer.update_line(status["name"], escape_control(rollout.text))
+                writer.update_line(status["name"], rollout.text)
+                outcomes[status["id"]].failures(client, status)
                 if rollout.failed:
+                    outcomes[status["id"]].update_failure(client, status)
                     hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
                         status["name"]
                     )

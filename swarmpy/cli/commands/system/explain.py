@@ -11,22 +11,37 @@ from typing import Any
 from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import capitalize, human_duration
 from swarmpy.cli.format.output import align_columns, echo
+from swarmpy.cli.format.task_logs import last_log_lines
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.gotemplate.values import go_json
 
 
 def explain(parsed: ParsedArgs) -> int:
     """Print the daemon's explanation."""
-    response = Client(parsed.host).get("/swarmpy/v1/explain", ref=parsed.args[0])
+    client = Client(parsed.host)
+    response = client.get("/swarmpy/v1/explain", ref=parsed.args[0])
     if parsed.get_bool("json"):
         echo(go_json(response))
         return 0
     for line in format_explanation(response):
         echo(line)
+    if log_lines := last_log_lines(client.host, response.get("log_task", "")):
+        echo("\n".join(["", *log_lines]))
     return 0
 
 
-_KNOWN_KEYS = {"kind", "id", "name", "summary", "at", "tasks", "nodes", "smallest_change", "notes"}
+_KNOWN_KEYS = {
+    "kind",
+    "id",
+    "name",
+    "summary",
+    "at",
+    "tasks",
+    "nodes",
+    "smallest_change",
+    "notes",
+    "log_task",
+}
 
 
 def format_explanation(response: dict[str, Any]) -> list[str]:

@@ -1,0 +1,112 @@
+"""Reports on stderr for a change that is not taking effect: failing tasks, a rollback, or old tasks.
+
+They are not progress output, so --quiet does not suppress them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from swarmpy.cli.client import ApiError, Client
+from swarmpy.cli.format.human import escape_control
+
+Status = dict[str, Any]
+MAX_REPORTED_CAUSES = 5
+"""Causes can differ every time, for example by a container ID, and a wait has no timeout."""
+
+
+def read_status(client: Client, service_id: str) -> Status:
+    """Return the service's rollout status, or {} if the service is gone or the daemon runs 0.1.0."""
+    try:
+        statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": [service_id]})["services"]
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return {}
+    return statuses[0] if statuses else {}
+
+
+class OutcomeReporter:
+    """Reports each finding about one service once, through `report`."""
+
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self.rolled_back = False
+        self._report = report
+        self._causes: set[str] = set()
+        self._logged_tasks: set[str] = set()
+
+    def failures(self, client: Client, status: Status) -> None:
+        """Report a new cause of failure, with the task's last log lines."""
+        failing = status.get("failing")
+        if not failing or failing["cause"] in self._causes or len(self._causes) >= MAX_REPORTED_CAUSES:
+            return
+        self._causes.add(failing["cause"])
+        self._report_task(client, f"service {status['name']}: {failing['summary']}", failing["log_task"])
+
+    def rollback(self, client: Client, service: dict[str, Any]) -> None:
+        """Report that the update is being rolled back, and why."""
+        if self.rolled_back:
+            return
+        self.rolled_back = True
+        update = read_status(client, service["ID"]).get("update") or {}
+        text = f"Warning: the update of service {service['Spec']['Name']} did not take effect: it "
+        text += "was rolled back" + (
+            f" after a task failed: {update['error']}" if update.get("error") else ""
+        )
+        self._report_task(client, text, update.get("log_task", ""))
+
+    def update_failure(self, client: Client, status: Status) -> None:
+        """Report the failure that ended an update, unless it has been reported."""
+        self.failures(client, status)
+        update = status.get("update") or {}
+        if update.get("error") and not self._causes:
+            text = f"service {status['name']}: a task failed: {update['error']}"
+            self._report_task(client, text, update.get("log_task", ""))
+
+    def shortfall(self, client: Client, status: Status) -> None:
+        """At the end of a wait that counts as a success, report whatever is not as requested."""
+        if not status or status["job"]:
+            return
+        self.failures(client, status)
+        problems = []
+        if status["running"] + status["finished"] < status["total"]:
+            problems.append(f"only {status['running']} of {status['total']} tasks run its current spec")
+            if status.get("outdated"):
+                problems.append(f"{status['outdated']} still on an older spec")
+        if status.get("failing"):
+            problems.append(status["failing"]["summary"])
+        if problems:
+            text = f"Warning: service {status['name']} is not stable: {'; '.join(problems)}"
+            self._report(escape_control(text))
+
+    def _report_task(self, client: Client, text: str, task_id: str) -> None:
+        from swarmpy.cli.format.task_logs import last_log_lines
+
+        lines = [] if task_id in self._logged_tasks else last_log_lines(client.host, task_id)
+        self._logged_tasks.add(task_id)
+        self._report("\n".join([escape_control(text), *lines]))
+
+
+def paused_update_warning(service: dict[str, Any]) -> str:
+    """Return a warning for changing a service whose update or rollback is paused, or ""."""
+    state = (service.get("UpdateStatus") or {}).get("State")
+    if state not in ("paused", "rollback_paused"):
+        return ""
+    return (
+        f"Warning: the last {'update' if state == 'paused' else 'rollback'} of service "
+        f"{service['Spec']['Name']} was paused after a failure: this change builds on its spec and resumes it"
+    )
+
+
+def idle_rollback_warning(service: dict[str, Any]) -> str:
+    """Return a warning if rolling the service back leaves its tasks as they are, or ""."""
+    spec, previous = service["Spec"], service.get("PreviousSpec")
+    if not previous or service.get("JobStatus"):
+        return ""
+    if any((spec.get(part) or {}) != (previous.get(part) or {}) for part in ("TaskTemplate", "EndpointSpec")):
+        return ""
+    return (
+        f"Warning: service {spec['Name']} keeps its image and task settings: a rollback reverts only the "
+        "last change, which did not affect them"
+    )
