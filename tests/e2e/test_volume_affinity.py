@@ -43,11 +43,17 @@ def test_drain_leaves_a_preferred_volume_behind_and_waits_for_a_required_one(clu
     note = f"loose.1 left volume drained behind on node {home}"
     assert note in cluster.swarmpy("service", "ps", "loose").stderr
     assert note in cluster.swarmpy("explain", "loose").stdout
-    events = cluster.docker("events", "--since", "1", "--until", "0s", "--filter", "event=left-behind").stdout
-    assert "volume left-behind drained" in events
-    assert f"volume drained on node {home}, which is drained" in cluster.swarmpy("explain", "tied").stdout
+    events = ["events", "--since", "1", "--until", "0s", "--filter", "event=left-behind"]  # in whole seconds
+    wait_until(
+        lambda: "volume left-behind drained" in cluster.docker(*events).stdout, 10, "the event appears"
+    )
+    reason = f"volume drained on node {home}, which is drained"
+    wait_until(lambda: reason in cluster.swarmpy("explain", "tied").stdout, 30, "tied waits for its node")
+    wait_until(lambda: not cluster.container_ids("tied", home), 30, "the old task of tied has stopped")
     cluster.run_node_command("update", "--availability", "active", home)
     assert cluster.wait_running("tied", 1)[0]["Node"] == home
+    cluster.swarmpy("service", "update", "-d", "--volume-affinity", "none", "loose")
+    assert note not in cluster.swarmpy("service", "ps", "loose").stderr
 
 
 @pytest.mark.full
