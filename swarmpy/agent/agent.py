@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from swarmpy.agent import journal
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
+from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
@@ -25,6 +26,8 @@ from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import NodeRemovedError, Session
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model import messages as m
+from swarmpy.model.host_usage import HostUsage
+from swarmpy.model.network_tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeContext
@@ -47,6 +50,8 @@ DESCRIBE_INTERVAL = 20.0
 """Seconds between refreshes of the node description from the Engine (Swarm's interval)."""
 DESCRIBE_RETRY_INTERVAL = 0.5
 """Seconds between attempts until the first read succeeds."""
+HOST_POLL_TIMEOUT = 1.0
+"""Seconds that the first session waits for the host's usage, which saves a second write of the node."""
 RESTART_DELAY = 1.0
 """Seconds before a failed component is restarted."""
 WIPE_TIMEOUT = 60.0
@@ -88,6 +93,7 @@ class _NodeNetwork:
         trigger: Trigger,
         call_leader: CallLeader,
         on_applied: Callable[[int], None],
+        read_host: Callable[[], Awaitable[HostUsage]],
     ) -> None:
         self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
         self.reconciler = reconciler = NetworkReconciler(
@@ -105,8 +111,9 @@ class _NodeNetwork:
             node_id, engine, state, self.engine_networks, reconciler, call_leader
         )
         self.diagnostics = NodeDiagnostics(
-            node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes
-        )
+            node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes,
+            read_host,
+        )  # fmt: skip
         self._trigger = trigger
 
     def begin_session(self, probe_key: bytes) -> None:
@@ -169,6 +176,7 @@ class Agent:
         self._on_cluster, self._on_removed = on_cluster, on_removed
         self.description = NodeDescription()
         self._described = asyncio.Event()
+        self._session_started = False
         self._mounts, self._stall_reason = mounts, ""
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
@@ -178,10 +186,11 @@ class Agent:
             node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
             state.statuses, local_manager=local_manager, lost_peers=self._lost_peers,
         )  # fmt: skip
+        self._host = HostMonitor(sockets, engine, self._vxlan_ports, self._on_host_usage)
         self._network = _NodeNetwork(
             node_id=node_id, address=address(), ports=network_ports, engine=engine, transport=transport,
             disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
-            on_applied=self._session.report_applied,
+            on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
         self._reconciler = self._network.reconciler
         self.attachments = self._network.attachments
@@ -250,6 +259,7 @@ class Agent:
             asyncio.create_task(_supervise(self._reconciler.run), name="network"),
             asyncio.create_task(_supervise(self._network.peer_monitor.run), name="peer-monitor"),
             asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
+            asyncio.create_task(_supervise(self._host.run), name="host-monitor"),
         ]
 
     @staticmethod
@@ -357,15 +367,28 @@ class Agent:
             self.description = replace(self.description, problem=error)
             self._session.report_description()
 
+    def _vxlan_ports(self) -> set[int]:
+        ports = {table.port for table in self._reconciler.tables.values()}
+        return ports | set(map(encrypted_port, ports))
+
+    def _on_host_usage(self) -> None:
+        self.description = replace(self.description, host=self._host.reported)
+        if self._session_started:
+            self._session.report_description()
+
     async def _with_network_info(self, description: NodeDescription) -> NodeDescription:
-        """Return `description` with the kernel's network features, the underlay MTU and the stall reason."""
+        """Return `description` with the kernel's features, underlay MTU, stall reason and host usage."""
         local = self._reconciler.local_address()
         mtu = 0
         with suppress(NetworkError):  # retried at the next refresh
             if local:  # in a thread: reading links blocks while the kernel is removing many
                 mtu = await asyncio.to_thread(self._reconciler.ports.overlay.underlay_mtu, local)
         return replace(
-            description, mtu=mtu, features=tuple(sorted(self._features)), stalled=self._stall_reason
+            description,
+            mtu=mtu,
+            features=tuple(sorted(self._features)),
+            stalled=self._stall_reason,
+            host=self._host.reported,
         )
 
     async def _record_baseline(self) -> None:
@@ -374,6 +397,10 @@ class Agent:
 
     async def _run_session(self) -> None:
         await self._described.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HOST_POLL_TIMEOUT):
+                await self._host.polled.wait()
+        self._session_started = True
         try:
             await self._session.run()
         except NodeRemovedError as error:

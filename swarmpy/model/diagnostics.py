@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from swarmpy.model.host_usage import HostUsage
+
 
 class UnderlayPath(msgspec.Struct, frozen=True):
     """An underlay probe result: whether small and unfragmented `size`-byte datagrams reach a peer."""
@@ -57,6 +59,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     tried: int = 0
     unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
     """Underlay addresses that do not answer the node's probes."""
+    host: HostUsage | None = None
+    """What the host uses at this moment; None if it could not be read in time."""
 
 
 class Finding(msgspec.Struct, frozen=True, order=True):

@@ -14,6 +14,7 @@ from typing import get_args
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.specs import (
     EndpointSpec,
@@ -142,6 +143,8 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The daemon's feature level. Read it with `plan.features.level_of`."""
     stalled: str = ""
     """Why its manager has stopped applying the Raft log, "" if it has not."""
+    host: HostUsage | None = None
+    """The ports, addresses and routes that the host uses apart from swarmpy; None if not reported."""
 
 
 class Subnet(StrictStruct, frozen=True, kw_only=True):
@@ -240,6 +243,11 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     def hostname(self) -> str:
         """The hostname, or the node ID if the hostname is unknown."""
         return self.description.hostname or self.id
+
+    @property
+    def host_usage(self) -> HostUsage:
+        """What the host uses apart from swarmpy; empty if the node does not report it."""
+        return self.description.host or HostUsage()
 
     @property
     def vtep(self) -> str:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.ids import random_id
 from swarmpy.model.network_tables import encrypted_port
 from swarmpy.model.objects import Cluster, KeyRing, NodeDescription
@@ -14,10 +15,11 @@ from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.pki.tokens import make_token
+from swarmpy.plan import host_usage
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.ports import Clock, Entropy, InitRequest
+from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 
 AVAILABILITIES = ("active", "pause", "drain")
 
@@ -59,13 +61,22 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
     return NewCluster(node_id, cluster_object, NodeIdentity(certificate, key, authority.cert_pem))
 
 
+async def first_description(sockets: Sockets, hostname: str) -> NodeDescription:
+    """Describe the first node, with the routes that the ingress network should avoid."""
+    try:
+        host = host_usage.summarize((), *await sockets.host_network())
+    except OSError:  # the agent logs this when it tries again
+        host = HostUsage()
+    return NodeDescription(hostname=hostname, feature_level=FEATURE_LEVEL, host=host)
+
+
 def init_command(
     created: NewCluster,
     request: InitRequest,
     record: MembershipRecord,
     address: str,
     data_address: str,
-    hostname: str,
+    description: NodeDescription,
 ) -> InitCluster:
     """Build the cluster's first command. The node sends its full description in its first session."""
     return InitCluster(
@@ -74,7 +85,7 @@ def init_command(
         address=address,
         manager_address=record.advertise,
         certificate=created.identity.cert_pem.decode(),
-        description=NodeDescription(hostname=hostname, feature_level=FEATURE_LEVEL),
+        description=description,
         availability=request.availability,
         data_address=data_address,
         listen_port=addresses.split(record.listen, addresses.DEFAULT_PORT)[1],

@@ -138,6 +138,7 @@ class Node:
             )
             data_address = addresses.resolve_data_path(request.data_path_address, self._deps.interfaces)
             engine_info = await self._check_engine()
+            description = await bootstrap.first_description(self._deps.sockets, _hostname(engine_info))
             created = bootstrap.cluster(self._deps.clock, self._deps.entropy, request)
             membership = MembershipRecord(
                 node_id=created.node_id,
@@ -154,7 +155,7 @@ class Node:
                 await self._start_member(membership, created.identity, engine_info, bootstrap=True)
                 await self._submit_init(
                     bootstrap.init_command(
-                        created, request, membership, advertised[0], data_address, _hostname(engine_info)
+                        created, request, membership, advertised[0], data_address, description
                     )
                 )
             except BaseException:

@@ -15,6 +15,7 @@ from swarmpy.plan import liveness, references
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.failures import Failing, find_failing, is_failure, log_task
+from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes import global_
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
@@ -111,6 +112,9 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         summary += f"; to schedule the rest: {remedy}"
     elif counts.converged and failing is None:
         summary += ": converged"
+    conflicts = host_conflicts.service_conflicts(state, service)
+    if any(conflict.harmful for conflict in conflicts):
+        summary += "; a published port has a problem"
     return Explanation(
         "service",
         service.id,
@@ -125,6 +129,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
             *_slot_notes(state, service, slots),
             *_port_notes(state, service),
             *left_behind(state, (task for slot in slots for task in slot.live)),
+            *host_conflicts.messages(conflicts),
         ),
         log_task=failing.log_task if failing else "",
     )

@@ -39,6 +39,7 @@ from swarmpy.ports.cluster import (
     TaskLogFrame,
 )
 from swarmpy.ports.engine import (
+    ContainerPorts,
     Engine,
     EngineError,
     EngineEvent,
@@ -82,7 +83,7 @@ from swarmpy.ports.network import (
     RoutingMesh,
     SandboxWatcher,
 )
-from swarmpy.ports.sockets import Sockets
+from swarmpy.ports.sockets import HostSocket, Sockets
 from swarmpy.ports.system import Clock, Disk, Entropy, Instant, NodeClock
 from swarmpy.ports.transport import (
     Body,
@@ -104,6 +105,7 @@ __all__ = [
     "Channel",
     "ChannelHandler",
     "Clock",
+    "ContainerPorts",
     "ControlPlane",
     "Diagnosis",
     "Disk",
@@ -120,6 +122,7 @@ __all__ = [
     "Entropy",
     "Firewall",
     "FirewallTable",
+    "HostSocket",
     "InitRequest",
     "Instant",
     "Ipsec",

@@ -61,6 +61,16 @@ class ObservedContainer:
 
 
 @dataclass(frozen=True, slots=True)
+class ContainerPorts:
+    """A running container and the host ports that it publishes, as (protocol, address, port)."""
+
+    id: str
+    name: str
+    labels: Mapping[str, str]
+    ports: tuple[tuple[str, str, int], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class EngineEvent:
     """A container event, such as create, start, die, health_status, destroy or oom.
 
@@ -108,6 +118,9 @@ class Engine(Protocol):
         A container that never ran has only `id`, `name`, `labels`, `state` and `networks`, because inspecting
         it would block on a hung start.
         """
+
+    async def container_ports(self) -> list[ContainerPorts]:
+        """List all running containers with their published ports, without inspecting any."""
 
     async def inspect(self, container_id: str) -> ObservedContainer:
         """Inspect a container by ID or name. Raises EngineError(missing=True)."""

@@ -1,13 +1,31 @@
-"""The interface for inspecting containers' listening sockets and the node's addresses."""
+"""The interface for inspecting listening sockets and the node's addresses and routes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Protocol
+
+from swarmpy.model.host_usage import HostAddress, HostRoute
+
+
+@dataclass(frozen=True, slots=True)
+class HostSocket:
+    """A server socket in the host's network namespace.
+
+    `program` is "" if no visible process has the socket. `container_id` is set if the process seems to run in
+    a container.
+    """
+
+    protocol: str
+    address: str
+    port: int
+    program: str = ""
+    container_id: str = ""
 
 
 class Sockets(Protocol):
-    """Finds the ports that containers listen on, and the addresses on which the node publishes ports."""
+    """Finds the ports that containers and the host listen on, and the node's addresses and routes."""
 
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
@@ -23,3 +41,9 @@ class Sockets(Protocol):
         """Return the node's IP addresses on each interface, excluding link-local ones; () if it does not
         exist.
         """
+
+    async def host_sockets(self) -> list[HostSocket]:
+        """Return the host's TCP listeners and UDP server sockets, except this process's. Raises OSError."""
+
+    async def host_network(self) -> tuple[list[HostAddress], list[HostRoute]]:
+        """Return the host's addresses and routes, except default routes and swarmpy's. Raises OSError."""

@@ -286,6 +286,9 @@ def test_host_ports_are_reported_while_it_runs(house: EngineHarness) -> None:
         }
         key = await launch(engine, house, **config)
         assert (await engine.inspect(key)).ports == (("tcp", 80, 8080), ("udp", 53, 5353))
+        [listed] = [item for item in await engine.container_ports() if item.id == key]
+        assert listed.name == (await engine.inspect(key)).name
+        assert {(protocol, port) for protocol, _, port in listed.ports} == {("tcp", 8080), ("udp", 5353)}
         second = await engine.create("c2", house.body("serve", **config))
         with pytest.raises(EngineError, match="already allocated"):
             await engine.start(second)

@@ -6,6 +6,7 @@ import asyncio
 import math
 import os
 import resource
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -13,8 +14,10 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.linux import sockets
+from swarmpy.adapters.linux import host_usage, sockets
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.linux.sockets import ProcSockets
+from swarmpy.model.host_usage import HostAddress, HostRoute
 from swarmpy.ports import Sockets
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.sockets import SimSockets
@@ -152,6 +155,16 @@ def test_interface_addresses(world: str) -> None:
     run_scenario(world, scenario)
 
 
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
+def test_host_has_a_loopback_address_and_none_of_its_containers_sockets(world: str) -> None:
+    async def scenario(seen: Sockets, one: Any_, _other: Any_) -> None:
+        one.opens(29871)
+        assert 29871 not in {item.port for item in await seen.host_sockets()}
+        assert HostAddress("lo", "127.0.0.1") in (await seen.host_network())[0]
+
+    run_scenario(world, scenario)
+
+
 # ------------------------------------------------------------ real kernel only
 
 
@@ -267,3 +280,38 @@ def test_tables_are_read_only_when_needed(monkeypatch: pytest.MonkeyPatch) -> No
         assert read == [f"/proc/{one.pid}/net/tcp"]
 
     run_scenario("real", scenario)
+
+
+@pytest.mark.root
+def test_host_scan_finds_servers_of_other_processes(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for command in ("listen 0.0.0.0 80", "listen ::ffff:127.0.0.2 81", "udp :: 53", "bind 0.0.0.0 82",
+                    "udp 0.0.0.0 45000", "fill 127.0.0.1 80"):  # fmt: skip
+        program.does(command)
+    scanner, namespace = host_usage.SocketScanner(), f"/proc/{program.pid}/ns/net"
+
+    def scan() -> set[tuple[str, str, int]]:
+        with socket.create_server(("127.0.0.1", 83)):
+            found = scanner.scan()
+        with open(f"/proc/{program.pid}/comm") as name:
+            assert {item.program for item in found} == {name.read().strip()}
+        return {(item.protocol, item.address, item.port) for item in found}
+
+    servers = {("tcp", "0.0.0.0", 80), ("tcp", "127.0.0.2", 81), ("udp", "::", 53)}
+    assert run_in_netns(namespace, scan) == servers
+    monkeypatch.setattr(host_usage, "MIN_EPHEMERAL_AGE", 0)
+    assert run_in_netns(namespace, scan) == {*servers, ("udp", "0.0.0.0", 45000)}
+
+
+@pytest.mark.root
+def test_host_routes_of_all_tables_are_read(program: Program) -> None:
+    for route in ("10.1.0.0/16 dev lo", "10.2.0.0/16 dev lo table 52", "default dev lo"):
+        subprocess.run(
+            ["nsenter", "-t", str(program.pid), "-n", "ip", "route", "add", *route.split()], check=True
+        )
+    _, found = run_in_netns(f"/proc/{program.pid}/ns/net", host_usage.read_network)
+    assert {item for item in found if "." in item.subnet} == {
+        HostRoute("10.1.0.0/16", "lo"),
+        HostRoute("10.2.0.0/16", "lo"),
+    }

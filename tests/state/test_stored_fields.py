@@ -18,12 +18,22 @@ import msgspec
 from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.objects import NodeDescription, PortStatus, Resource, TaskStatus
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import SnapshotChunk
 
 STORED_FIELDS_FILE = Path(__file__).with_name("kept.txt")
-NODE_REPORTED = {NodeDescription, TaskStatus, PortStatus, Resource}
+NODE_REPORTED = {
+    NodeDescription,
+    TaskStatus,
+    PortStatus,
+    Resource,
+    HostUsage,
+    HostPort,
+    HostAddress,
+    HostRoute,
+}
 """Structs that nodes report again to each new leader, so a dropped field is restored."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")
 

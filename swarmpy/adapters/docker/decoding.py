@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmpy.model.timestamps import parse_timestamp
-from swarmpy.ports import EngineError, EngineUnavailableError, LogFrame, ObservedContainer
+from swarmpy.ports import ContainerPorts, EngineError, EngineUnavailableError, LogFrame, ObservedContainer
 
 _EXITED = re.compile(r"Exited \((\d+)\)")
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
@@ -52,6 +52,18 @@ def split_reference(image: str) -> tuple[str, str]:
         return name, digest
     name, _, tag = image.rpartition(":")
     return (name, tag) if name and "/" not in tag else (image, "latest")
+
+
+def container_ports_from_listing(item: Mapping[str, Any]) -> ContainerPorts:
+    """Convert an entry of GET /containers/json."""
+    ports = {
+        (str(port["Type"]), str(port.get("IP", "")), int(port["PublicPort"]))
+        for port in item.get("Ports") or ()
+        if port.get("PublicPort")
+    }
+    # Legacy links add names of the form /OTHER/ALIAS.
+    name = min(item.get("Names") or [""], key=lambda name: name.count("/")).lstrip("/")
+    return ContainerPorts(str(item["Id"]), name, item.get("Labels") or {}, tuple(sorted(ports)))
 
 
 def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:

@@ -15,6 +15,7 @@ from swarmpy.adapters.docker import networks as nets
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import (
     container_from_inspect,
+    container_ports_from_listing,
     multiplexed_frames,
     parse_json_line,
     split_lines,
@@ -24,6 +25,7 @@ from swarmpy.adapters.docker.decoding import (
 )
 from swarmpy.adapters.docker.inspect_cache import InspectCache
 from swarmpy.ports import (
+    ContainerPorts,
     EngineError,
     EngineEvent,
     EngineUnavailableError,
@@ -89,6 +91,15 @@ class DockerEngine:
     async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
         """Return the containers that have all of `labels`, running or not."""
         return await self._checked(self._task_cache.containers(self.client, list(labels)))
+
+    async def container_ports(self) -> list[ContainerPorts]:
+        """Return the running containers with their published ports."""
+
+        async def fetch() -> list[ContainerPorts]:
+            listed = await self.client.request("GET", "/containers/json")
+            return [container_ports_from_listing(item) for item in listed]
+
+        return await self._checked(fetch())
 
     async def inspect(self, container_id: str) -> ObservedContainer:
         """Inspect a container. Raise `EngineError` with `missing` set if it does not exist."""

@@ -14,7 +14,9 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import host_usage, routes
+from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.ports import HostSocket
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
@@ -25,6 +27,9 @@ _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 class ProcSockets:
     """Implements ports.Sockets."""
 
+    def __init__(self) -> None:
+        self._host_scanner = host_usage.SocketScanner()
+
     async def listening_ports(
         self, ports_by_pid: Mapping[int, frozenset[int]]
     ) -> Mapping[int, frozenset[int]]:
@@ -34,6 +39,14 @@ class ProcSockets:
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces` in this process's namespace."""
         return await asyncio.to_thread(routes.interface_addresses, interfaces)
+
+    async def host_sockets(self) -> list[HostSocket]:
+        """Return other processes' server sockets in this process's namespace."""
+        return await asyncio.to_thread(self._host_scanner.scan)
+
+    async def host_network(self) -> tuple[list[HostAddress], list[HostRoute]]:
+        """Return the addresses and routes of this process's namespace."""
+        return await asyncio.to_thread(host_usage.read_network)
 
 
 def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int]]:

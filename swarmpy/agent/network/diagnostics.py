@@ -15,6 +15,7 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.model import codec
 from swarmpy.model.diagnostics import NetworkProblem, NodeReport, OverlayPath, UnderlayPath
+from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.messages import DiagnoseRequest
 from swarmpy.model.network_tables import NetworkTable, digest
 from swarmpy.plan.agent.network import local_tables, probes
@@ -27,6 +28,8 @@ RECONCILE_TIMEOUT = 5.0
 """Seconds to wait for the reconciliation pass."""
 PROBE_TIMEOUT = 2.5
 """Seconds for which a probe is retried, because the peer may still be repairing its side."""
+HOST_TIMEOUT = 3.0
+"""Seconds to wait for what the host uses. After that, the manager uses the node's last report."""
 SMALL_PACKET_BYTES = 84
 """Size in bytes of a small probe packet, the same as `ping`'s."""
 REPORT_TIMEOUT = 5.0
@@ -42,6 +45,7 @@ class NodeDiagnostics:
     """Runs network diagnostics on request.
 
     `running_standalones` returns the IDs of the running standalone containers that have attachments.
+    `read_host` returns what the host uses at this moment.
     """
 
     def __init__(
@@ -52,7 +56,9 @@ class NodeDiagnostics:
         reconciler: NetworkReconciler,
         peer_monitor: PeerMonitor,
         running_standalones: Callable[[], Collection[str]],
+        read_host: Callable[[], Awaitable[HostUsage]],
     ) -> None:
+        self._read_host = read_host
         self._node_id, self._transport, self._engine = node_id, transport, engine
         self._reconciler, self._peer_monitor, self._running_standalones = (
             reconciler,
@@ -104,9 +110,8 @@ class NodeDiagnostics:
                 NetworkProblem("", f"network reconciliation did not finish within {RECONCILE_TIMEOUT:g} s")
             )
         tables = {key: one for key, one in self._reconciler.tables.items() if not networks or key in networks}
-        paths, overlay_paths, *results = await asyncio.gather(
-            self._probe_underlay(tables),
-            self._probe_overlays(tables),
+        (host, paths, overlay_paths), *results = await asyncio.gather(
+            asyncio.gather(self._host_usage(), self._probe_underlay(tables), self._probe_overlays(tables)),
             self._check_dns(tables),
             self._check_engine_networks(tables),
             self._check_standalone_links(tables),
@@ -127,7 +132,14 @@ class NodeDiagnostics:
             overlay_paths=tuple(failed[:MAX_FINDINGS]),
             tried=len(paths) + len(overlay_paths),
             unreachable=self._peer_monitor.lost,
+            host=host,
         )
+
+    async def _host_usage(self) -> HostUsage | None:
+        try:
+            return await asyncio.wait_for(self._read_host(), HOST_TIMEOUT)
+        except TimeoutError:
+            return None
 
     def _known_problems(self) -> list[NetworkProblem]:
         """Return the reconciler's and the peer monitor's errors, except for paths, which are probed again."""

@@ -55,7 +55,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
         listen_port=command.listen_port,
     )
     cause = "swarm init"
-    ingress = network.initial_ingress(command.cluster, now, (command.address, command.data_address))
+    ingress = network.initial_ingress(command.cluster, now, node)
     return [Put(item, cause) for item in (command.cluster, node, ingress)], Result(id=command.node_id)
 
 

@@ -22,7 +22,7 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Cluster, Network, Subnet, Task
+from swarmpy.model.objects import Cluster, Network, Node, Subnet, Task
 from swarmpy.model.specs import (
     MTU_OPTION,
     VNI_OPTION,
@@ -35,7 +35,7 @@ from swarmpy.model.specs import (
 from swarmpy.model.specs.network import REMOVED_KEY
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
-from swarmpy.plan.network import tables
+from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.plan.nodes import is_reachable
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -69,6 +69,9 @@ def create(now: int, state: ClusterState, command: CreateNetwork) -> AdmissionRe
     )  # fmt: skip
     unknown = sorted(set(spec.options) - KNOWN_OPTIONS)
     warnings = [f"unknown overlay driver option {name} is ignored" for name in unknown]
+    warnings += host_conflicts.messages(
+        host_conflicts.subnet_conflicts(host_conflicts.hosts_of(state), network)
+    )
     return [Put(network, "network create")], Result(id=network.id, warnings=tuple(warnings))
 
 
@@ -143,11 +146,11 @@ def without_removed(state: ClusterState) -> ClusterState:
     )
 
 
-def initial_ingress(cluster: Cluster, now: int, nodes: Iterable[str] = ()) -> Network:
-    """Build the dual-stack ingress network of a new cluster, avoiding the node addresses in `nodes`. Raises
+def initial_ingress(cluster: Cluster, now: int, *nodes: Node) -> Network:
+    """Build the dual-stack ingress network of a new cluster, avoiding what the `nodes` use. Raises
     FailedPrecondition or InvalidArgument if the address pools have no free subnet.
     """
-    state = ClusterState(cluster=cluster)
+    state = ClusterState(cluster=cluster).with_changes(Put(node) for node in nodes)
     raw_spec = {
         "Name": INGRESS_NAME,
         "Driver": "overlay",
@@ -159,7 +162,7 @@ def initial_ingress(cluster: Cluster, now: int, nodes: Iterable[str] = ()) -> Ne
     spec = network_view(command.spec)
     return Network(
         id=command.id, name=INGRESS_NAME, spec=command.spec, created_at=now,
-        subnets=_allocate_subnets(state, spec, command.id, nodes), vni=_allocate_vni(state, spec),
+        subnets=_allocate_subnets(state, spec, command.id), vni=_allocate_vni(state, spec),
     )  # fmt: skip
 
 
@@ -293,13 +296,11 @@ def _hostnames_by_address(state: ClusterState) -> dict[str, str]:
     }  # fmt: skip
 
 
-def _allocate_subnets(
-    state: ClusterState, spec: NetworkSpec, network_id: str, extra_addresses: Iterable[str] = ()
-) -> tuple[Subnet, ...]:
-    """Allocate a new network's subnets. `extra_addresses` are those of nodes not yet in the cluster state."""
+def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -> tuple[Subnet, ...]:
+    """Allocate a new network's subnets."""
     networks = [subnet.subnet for network in state.networks for subnet in network.subnets]
     hostnames = _hostnames_by_address(state)
-    taken = [*networks, *(item for item in {*hostnames, *map(pools.canonical, extra_addresses)} if item)]
+    taken = [*networks, *hostnames]
     subnets: list[Subnet] = []
     for config in spec.ipam.config:
         _check_subnet_given(config)
@@ -352,7 +353,8 @@ def _allocate_ula_subnet(
 def _allocate_from_pools(state: ClusterState, taken: Iterable[str]) -> Subnet:
     cluster = state.cluster
     ranges, size = (cluster.address_pools, cluster.subnet_size) if cluster else (("10.0.0.0/8",), 24)
-    subnet = pools.next_subnet(ranges, size, list(taken))
+    routed = {route.subnet for node in state.nodes for route in node.host_usage.routes}
+    subnet = pools.next_unrouted_subnet(ranges, size, list(taken), routed)
     if subnet is None:
         raise FailedPrecondition(
             f"no free /{size} subnet in the cluster's address pools ({', '.join(ranges)}): remove "

@@ -23,7 +23,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import features
+from swarmpy.plan import features, host_usage
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
@@ -215,7 +215,10 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
         grace_until=grace_until,
         extended_timeout=status.extended_timeout if unchanged else 0,
     )
-    updated = replace(node, status=new_status, description=command.description or node.description)
+    description = command.description or node.description
+    if description.host is not None and description.host != node.description.host:
+        description = replace(description, host=host_usage.sanitize(description.host))
+    updated = replace(node, status=new_status, description=description)
     if updated == node:
         return [], Result(id=node.id)
     return [Put(updated, command.message or f"observed as {state.api_name}")], Result(id=node.id)

@@ -85,7 +85,9 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         rolled_back = replace(
             rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
         )
-        return [Put(_start_job_iteration(now, state, rolled_back), "service rollback")], Result(id=service.id)
+        return [Put(_start_job_iteration(now, state, rolled_back), "service rollback")], Result(
+            id=service.id, warnings=service_warnings(state, service, rolled_back)
+        )
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.volume_warnings import volume_warnings
+from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.scheduler import constraints
 from swarmpy.state.snapshot import ClusterState
 
@@ -34,7 +35,11 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
     return warnings
 
 
-CHECKS: tuple[Check, ...] = (_ineffective_placement, volume_warnings)
+CHECKS: tuple[Check, ...] = (
+    _ineffective_placement,
+    volume_warnings,
+    host_conflicts.service_warnings,
+)
 
 
 def service_warnings(state: ClusterState, old: Service | None, new: Service) -> tuple[str, ...]:

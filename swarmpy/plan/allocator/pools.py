@@ -41,20 +41,37 @@ def reserved_overlap(subnet: str) -> str:
 
 def next_subnet(pools: Iterable[str], size: int, taken: Collection[str]) -> str | None:
     """Return the first subnet of prefix length `size` that overlaps nothing in `taken`, or None."""
-    ranges = [_bounds(parse(item)) for item in taken if parse(item).version == 4]
+    ranges = sorted(_bounds(parse(item)) for item in taken if parse(item).version == 4)
     for pool in pools:
         net = parse(pool)
         if net.version != 4 or size < net.prefixlen:
             continue
         step = 1 << (net.max_prefixlen - size)
         start, end = _bounds(net)
-        while start <= end:
-            conflicts = [high for low, high in ranges if low <= start + step - 1 and high >= start]
-            if not conflicts:
-                return f"{ip_address(start)}/{size}"
-            # Skip to the next aligned address after the last conflict.
-            start = (max(conflicts) // step + 1) * step
+        for low, high in ranges:
+            if low >= start + step:
+                break
+            if high >= start:  # skip to the next aligned address after the conflict
+                start = (high // step + 1) * step
+        if start <= end:
+            return f"{ip_address(start)}/{size}"
     return None
+
+
+def next_unrouted_subnet(
+    pools: Collection[str], size: int, taken: Collection[str], routed: Collection[str]
+) -> str | None:
+    """Like `next_subnet`, but also avoid the subnets in `routed` as far as possible.
+
+    Routes never make allocation fail. If they leave no room, the widest are disregarded first: a route to all
+    of 10.0.0.0/8 says little about which addresses exist, but one to a LAN does.
+    """
+    routes = [(parse(route).prefixlen, route) for route in routed if ip_version(route) == 4]
+    for shortest in sorted({length for length, _ in routes}):
+        avoided = [route for length, route in routes if length >= shortest]
+        if subnet := next_subnet(pools, size, [*taken, *avoided]):
+            return subnet
+    return next_subnet(pools, size, taken)
 
 
 def _bounds(net: AnyNetwork) -> tuple[int, int]:

@@ -51,7 +51,9 @@ def resolve(
         _assign_port(
             port,
             assigned,
-            lambda port: _next_free_port(port.protocol, assigned | taken.keys() | cluster_ports.keys()),
+            lambda port: _next_free_port(
+                state, port.protocol, assigned | taken.keys() | cluster_ports.keys()
+            ),
         )
         for port in retained
     )
@@ -139,10 +141,23 @@ def _previous_port(port: Port, previous: tuple[AllocatedPort, ...], assigned: se
     return 0
 
 
-def _next_free_port(protocol: str, taken: set[tuple[str, int]]) -> int:
+def _next_free_port(state: ClusterState, protocol: str, taken: set[tuple[str, int]]) -> int:
+    """Return the lowest free port that no host uses. If hosts use them all, return the lowest free one, so
+    that one node's report cannot stop the cluster from publishing ports.
+    """
+    on_hosts = bytearray(DYNAMIC_PORT_END + 1)
+    for used in {used for node in state.nodes for used in node.host_usage.ports}:
+        first, end = max(used.first, DYNAMIC_PORT_START), min(used.last, DYNAMIC_PORT_END) + 1
+        if used.protocol == protocol and first < end:
+            on_hosts[first:end] = b"\1" * (end - first)
+    fallback = 0
     for number in range(DYNAMIC_PORT_START, DYNAMIC_PORT_END + 1):
         if (protocol, number) not in taken:
-            return number
+            if not on_hosts[number]:
+                return number
+            fallback = fallback or number
+    if fallback:
+        return fallback
     raise FailedPrecondition(
         f"all {protocol} ports from {DYNAMIC_PORT_START} to {DYNAMIC_PORT_END} are already published: "
         "specify a port, or remove services"

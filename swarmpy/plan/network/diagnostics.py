@@ -16,7 +16,7 @@ from swarmpy.model.network_tables import NetworkTable, digest
 from swarmpy.plan.admission.node import MESSAGE_LEFT
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.network import tables
+from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.snapshot import ClusterState
 
 PROBLEM, NOTE, REPAIRED = "problem", "note", "mended"
@@ -90,6 +90,7 @@ def diagnose(data: DiagnosticInput) -> tuple[Finding, ...]:
         _check_unprobed,
         _check_shadowed_ports,
         _check_link_mtu,
+        _check_host_conflicts,
     )
     result = {finding for check in checks for finding in check(data)}
     order = {PROBLEM: 0, NOTE: 1, REPAIRED: 2}
@@ -228,6 +229,27 @@ def _check_shadowed_ports(data: DiagnosticInput) -> Iterable[Finding]:
             f"nodes that use it for {owner}",
             "publish the service on another port",
         )  # fmt: skip
+
+
+def _check_host_conflicts(data: DiagnosticInput) -> Iterable[Finding]:
+    """Report subnets and published ports that conflict with what the hosts use."""
+    state, ingress = data.after, data.after.ingress_network()
+    fresh = {key: report.host for key, report in data.reports.items() if report.host is not None}
+    hosts = host_conflicts.hosts_of(state, fresh)
+    conflicts = [
+        (network.name, conflict)
+        for network in state.networks if network.id in data.network_ids
+        for conflict in host_conflicts.subnet_conflicts(hosts, network)
+    ]  # fmt: skip
+    if ingress is None or ingress.id in data.network_ids:
+        conflicts += [
+            ("", conflict)
+            for service in state.services if service.ports
+            for conflict in host_conflicts.port_conflicts(state, hosts, service, service.ports)
+        ]  # fmt: skip
+    for name, conflict in conflicts:
+        nodes = ", ".join(conflict.nodes) or "all nodes"
+        yield Finding(PROBLEM if conflict.harmful else NOTE, nodes, name, conflict.what, conflict.help)
 
 
 def _check_link_mtu(data: DiagnosticInput) -> Iterable[Finding]:

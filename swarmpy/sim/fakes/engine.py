@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from swarmpy.ports import EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
+from swarmpy.ports import ContainerPorts, EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.runtime.loop import Process
@@ -57,6 +57,20 @@ class SimEngine:
             return [container.summary() for container in self.daemon._sorted_containers()
                     if all(key in container.labels and (not separator or container.labels[key] == value)
                            for key, separator, value in wanted)]  # fmt: skip
+
+        return await self.daemon.request(select)
+
+    async def container_ports(self) -> list[ContainerPorts]:
+        """List the running containers with their published ports."""
+
+        def select() -> list[ContainerPorts]:
+            return [
+                ContainerPorts(
+                    item.id, item.name, item.labels, tuple((kind, "::", port) for kind, _, port in item.ports)
+                )
+                for item in self.daemon._sorted_containers()
+                if item.state == "running"
+            ]
 
         return await self.daemon.request(select)
 

@@ -6,6 +6,8 @@ import asyncio
 import random
 from collections.abc import Iterable, Mapping
 
+from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 POLL_LATENCY = (0.0001, 0.002)
@@ -18,6 +20,8 @@ class SimSockets:
     def __init__(self, daemon: Dockerd) -> None:
         self.daemon = daemon
         self.poll_count = 0
+        self.host_programs: list[HostSocket] = []
+        """The sockets of the host's own programs."""
         self._rng = random.Random(f"{daemon.name} looks")  # noqa: S311  must be deterministic
 
     async def listening_ports(
@@ -38,3 +42,17 @@ class SimSockets:
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces`. Only the loopback has any."""
         return {name: ("127.0.0.1", "::1") if name == "lo" else () for name in interfaces}
+
+    async def host_sockets(self) -> list[HostSocket]:
+        """Return `host_programs` and the Engine's proxies for published ports."""
+        proxies = (
+            HostSocket(protocol, "::", port, "docker-proxy")
+            for container in self.daemon.all_containers
+            if container.state == "running"
+            for protocol, _, port in container.ports
+        )
+        return [*self.host_programs, *proxies]
+
+    async def host_network(self) -> tuple[list[HostAddress], list[HostRoute]]:
+        """Return the loopback's addresses and no routes."""
+        return [HostAddress("lo", "127.0.0.1"), HostAddress("lo", "::1")], []

@@ -13,6 +13,7 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.model import codec
 from swarmpy.model.dataplane import L2Endpoint
 from swarmpy.model.diagnostics import NodeReport
+from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.messages import DiagnoseRequest
 from swarmpy.model.network_tables import digest
 from swarmpy.ports import NetworkError, TransportError
@@ -84,6 +85,10 @@ class FakeTransport:
         return {}
 
 
+async def no_host_usage() -> HostUsage:
+    return HostUsage()
+
+
 class DiagnosedNode:
     """A node with one task on a network that has another task on a second node."""
 
@@ -116,7 +121,13 @@ class DiagnosedNode:
         self.probing.set_key(KEY)
         self.standalones: list[str] = []
         self.doctor = NodeDiagnostics(
-            "n1", self.transport, self.engine, scene.worker, self.probing, lambda: self.standalones
+            "n1",
+            self.transport,
+            self.engine,
+            scene.worker,
+            self.probing,
+            lambda: self.standalones,
+            no_host_usage,
         )  # type: ignore[arg-type]  # partial fakes
 
     async def __aenter__(self) -> DiagnosedNode:
@@ -147,7 +158,9 @@ def test_healthy_report_is_sent_to_requester():
                 "e1",
             )
             report = codec.decode(NodeReport, body["report"])
-            assert report == NodeReport(node_id="n1", digests={"n" * 25: digest(patient.table)}, tried=2)
+            assert report == NodeReport(
+                node_id="n1", digests={"n" * 25: digest(patient.table)}, tried=2, host=HostUsage()
+            )
             assert sorted(patient.ways.asked) == [
                 ("10.0.1.1", ("10.0.1.2",), SMALL_PACKET_BYTES),
                 ("10.0.1.1", ("10.0.1.2",), 1450),

@@ -347,8 +347,9 @@ def with_node_addresses(*addresses: tuple[str, str]) -> ClusterState:
              status=NodeStatus(state=NodeState.READY, address=address, since=NOW), data_address=data)
         for number, (address, data) in enumerate(addresses)
     ]  # fmt: skip
+    first = Node(id="first", data_address="10.0.0.7")
     return ClusterState().with_changes(
-        [Put(item) for item in (CLUSTER, network.initial_ingress(CLUSTER, NOW, ["10.0.0.7"]), *nodes)], 1, NOW
+        [Put(item) for item in (CLUSTER, network.initial_ingress(CLUSTER, NOW, first), *nodes)], 1, NOW
     )
 
 

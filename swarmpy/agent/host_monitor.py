@@ -1,0 +1,140 @@
+"""Polls what the host uses apart from swarmpy, and limits how often changes reach the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable, Iterator
+
+from swarmpy.agent.poll_interval import Throttle
+from swarmpy.model.host_usage import HostAddress, HostPort, HostRoute, HostUsage
+from swarmpy.plan import host_usage
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import ContainerPorts, Engine, EngineError, HostSocket, NetworkError, Sockets
+
+logger = logging.getLogger(__name__)
+
+POLL_INTERVAL = 3.0
+"""Seconds between polls. A poll takes a few milliseconds; slower ones are spaced further apart."""
+REPORT_BURST, REPORT_INTERVAL = 5, 30.0
+"""Changes that are reported at once, and the seconds per change after those. Each is a Raft log write."""
+ENGINE_TIMEOUT = 2.0
+ENGINE_POLLS = 3
+"""Polls that list the containers after their sockets changed. A container binds ports before it is listed."""
+ENGINE_PROXY = "docker-proxy"
+ENGINE_PROGRAMS = ("dockerd", ENGINE_PROXY)
+"""The programs that hold the host ports of containers."""
+
+
+class HostMonitor:
+    """Maintains `reported`, the host's usage for the node description, and calls `on_change` if it changes.
+
+    `vxlan_ports` returns the UDP ports on which the kernel listens for swarmpy.
+    """
+
+    def __init__(
+        self,
+        sockets: Sockets,
+        engine: Engine,
+        vxlan_ports: Callable[[], Collection[int]],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._sockets, self._engine = sockets, engine
+        self._vxlan_ports, self._on_change = vxlan_ports, on_change
+        self.reported = HostUsage()
+        self.polled = asyncio.Event()
+        """Set once the first poll has ended."""
+        self._lock = asyncio.Lock()
+        self._current = HostUsage()
+        self._inputs: object = None
+        """What `_current` was computed from."""
+        self._network: tuple[list[HostAddress], list[HostRoute]] = ([], [])
+        self._containers: list[ContainerPorts] = []
+        self._container_sockets: frozenset[HostSocket] = frozenset()
+        self._engine_polls_due = 0
+        self._poll_throttle = Throttle(idle_factor=10.0, max_delay=30.0)
+        self._network_throttle = Throttle(idle_factor=1000.0, max_delay=60.0)
+        self._refilled_at = float("-inf")
+        """When the token bucket of reports will be full again."""
+        self._last_error = ""
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        clock = asyncio.get_running_loop().time
+        while True:
+            started = clock()
+            await self._poll(fresh=False)
+            if self.polled.is_set():  # the first poll also loads a library
+                self._poll_throttle.record_run(started, clock())
+            self.polled.set()
+            await asyncio.sleep(max(POLL_INTERVAL, self._poll_throttle.delay(clock())))
+
+    async def read(self) -> HostUsage:
+        """Read everything now and return it, even if it cannot be reported yet."""
+        await self._poll(fresh=True)
+        return self._current
+
+    async def _poll(self, *, fresh: bool) -> None:
+        async with self._lock:
+            try:
+                await self._update(fresh=fresh)
+            except (OSError, NetworkError) as error:
+                if str(error) != self._last_error:
+                    logger.warning("cannot read the host's ports and routes: error=%s", error)
+                self._last_error = str(error)
+                return
+        self._last_error = ""
+        now = asyncio.get_running_loop().time()
+        if self._current != self.reported and self._refilled_at - now <= (REPORT_BURST - 1) * REPORT_INTERVAL:
+            self._refilled_at = max(self._refilled_at, now) + REPORT_INTERVAL
+            self.reported = self._current
+            self._on_change()
+
+    async def _update(self, *, fresh: bool) -> None:
+        clock = asyncio.get_running_loop().time
+        if fresh or not self._network_throttle.delay(clock()):
+            started = clock()
+            self._network = await self._sockets.host_network()
+            self._network_throttle.record_run(started, clock())
+        found, vxlan = await self._sockets.host_sockets(), self._vxlan_ports()
+        sockets = frozenset(
+            item for item in found if item.program or item.protocol != "udp" or item.port not in vxlan
+        )
+        await self._update_containers(sockets, fresh=fresh)
+        inputs = (sockets, self._containers, self._network)
+        if inputs != self._inputs:
+            self._inputs = inputs
+            self._current = host_usage.summarize(_foreign_ports(sockets, self._containers), *self._network)
+
+    async def _update_containers(self, sockets: Iterable[HostSocket], *, fresh: bool) -> None:
+        """List the containers if their sockets changed recently, so that an idle node spares the Engine."""
+        current = frozenset(item for item in sockets if item.container_id or item.program in ENGINE_PROGRAMS)
+        if current != self._container_sockets:
+            self._container_sockets, self._engine_polls_due = current, ENGINE_POLLS
+        if not current:
+            self._containers = []
+        elif fresh or self._engine_polls_due:
+            try:
+                async with asyncio.timeout(ENGINE_TIMEOUT):
+                    self._containers = await self._engine.container_ports()
+            except (EngineError, TimeoutError) as error:
+                logger.debug("cannot list containers' ports: error=%s", error)
+            else:
+                self._engine_polls_due = max(0, self._engine_polls_due - 1)
+
+
+def _foreign_ports(sockets: Iterable[HostSocket], containers: list[ContainerPorts]) -> Iterator[HostPort]:
+    """Yield the ports of programs and standalone containers, leaving out those of tasks."""
+    by_id = {container.id: container for container in containers}
+    published = {(protocol, port) for container in containers for protocol, _, port in container.ports}
+    for container in containers:
+        for protocol, address, port in container.ports if TASK_LABEL not in container.labels else ():
+            yield HostPort(port, port, protocol, address, f"container {container.name}")
+    for item in sockets:
+        holder = by_id.get(item.container_id)  # a container on the host network
+        for_container = item.program == ENGINE_PROXY or (
+            item.program in ENGINE_PROGRAMS and (item.protocol, item.port) in published
+        )
+        if not for_container and (holder is None or TASK_LABEL not in holder.labels):
+            owner = f"container {holder.name}" if holder else item.program and f"program {item.program}"
+            yield HostPort(item.port, item.port, item.protocol, item.address, owner)

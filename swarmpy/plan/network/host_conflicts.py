@@ -1,0 +1,195 @@
+"""Conflicts between the cluster's published ports and subnets, and what the nodes' hosts use.
+
+Admission, `explain` and `net doctor` all describe them with these functions. A node that reports nothing, as
+in version 0.1.0, has no conflicts and may have any address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from swarmpy.model import addressing
+from swarmpy.model.host_usage import HostPort, HostUsage
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Network, Node, Service
+from swarmpy.model.specs import Port
+from swarmpy.plan import host_usage
+from swarmpy.plan.allocator import pools
+from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.orchestrator.modes.global_ import ineligible_reason
+from swarmpy.state.snapshot import ClusterState
+
+MAX_NAMED_NODES = 3
+MAX_MESSAGES = 10
+"""Maximum conflicts that are spelled out in a command's warnings or in an explanation."""
+_LOOPBACK = "127.0.0.0/8"
+_MESH_LOOPBACK_ADDRESSES = ("127.0.0.1", "127.0.1.1")
+"""The only addresses in 127.0.0.0/8 on which the routing mesh publishes ports."""
+
+Hosts = list[tuple[Node, HostUsage]]
+
+
+@dataclass(frozen=True, slots=True)
+class Conflict:
+    """A conflict on the nodes with these hostnames. `harmful` is false if it may never have an effect."""
+
+    nodes: tuple[str, ...]
+    what: str
+    help: str
+    harmful: bool = True
+
+
+def hosts_of(state: ClusterState, fresh: Mapping[str, HostUsage] | None = None) -> Hosts:
+    """Return the nodes that are not down with their usage. `fresh` reports, by node ID, take precedence."""
+    reports = {key: host_usage.sanitize(usage) for key, usage in (fresh or {}).items()}
+    return [(node, reports.get(node.id, node.host_usage)) for node in state.nodes if is_reachable(node)]
+
+
+def messages(conflicts: Iterable[Conflict]) -> list[str]:
+    """Return one line per conflict, up to `MAX_MESSAGES`."""
+    lines = [f"{conflict.what}; {conflict.help}" for conflict in conflicts]
+    if len(lines) > MAX_MESSAGES:
+        lines[MAX_MESSAGES:] = [f"{len(lines) - MAX_MESSAGES} more conflicts: run 'swarmpy net doctor'"]
+    return lines
+
+
+def service_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Return warnings for the ports that a new or updated service begins to publish."""
+    added = [port for port in new.ports if old is None or port not in old.ports]
+    return messages(port_conflicts(state, hosts_of(state), new, added)) if added else []
+
+
+def service_conflicts(state: ClusterState, service: Service) -> list[Conflict]:
+    """Return the conflicts of a service's published ports and of its networks."""
+    hosts = hosts_of(state)
+    networks = (state.networks.get(item.target) for item in service.view.task_template.networks)
+    return [
+        *port_conflicts(state, hosts, service, service.ports),
+        *(conflict for network in networks if network for conflict in subnet_conflicts(hosts, network)),
+    ]
+
+
+def port_conflicts(
+    state: ClusterState, hosts: Hosts, service: Service, ports: Iterable[Port]
+) -> Iterator[Conflict]:
+    """Yield the service's `ports` that a host uses, or that are bound to an address which no node has."""
+    eligible = [(node, usage) for node, usage in hosts if not ineligible_reason(service, node)]
+    for port in ports:
+        candidates = eligible if port.publish_mode == "host" else hosts
+        if candidates and not any(_may_have(usage, port.host_ip) for _, usage in candidates):
+            yield _missing_address(service, port, everywhere=len(candidates) == len(hosts))
+        users: dict[str, list[Node]] = {}
+        for node, usage in candidates:
+            for owner in {_describe(used) for used in usage.ports if _collides(port, used, usage)}:
+                users.setdefault(owner, []).append(node)
+        for owner, nodes in sorted(users.items()):
+            yield _port_in_use(state, service, port, owner, nodes)
+
+
+def subnet_conflicts(hosts: Hosts, network: Network) -> Iterator[Conflict]:
+    """Yield the hosts' routes that overlap the network's subnets."""
+    for subnet in network.subnets:
+        routers: dict[str, list[Node]] = {}
+        for node, usage in hosts:
+            # One route per node is enough. The last is the most specific.
+            overlapping = [
+                route for route in usage.routes if addressing.overlaps(subnet.subnet, route.subnet)
+            ]
+            for route in overlapping[-1:]:
+                interface = f" ({route.interface})" if route.interface else ""
+                routers.setdefault(route.subnet + interface, []).append(node)
+        for destination, nodes in sorted(routers.items()):
+            yield Conflict(
+                _hostnames(nodes),
+                f"subnet {subnet.subnet} of network {network.name} overlaps the route to {destination} on "
+                f"{_format_nodes(nodes)}: its containers cannot reach outside hosts in the overlap",
+                "if they need to, recreate the network with another --subnet",
+                harmful=False,
+            )
+
+
+def _addresses_of(usage: HostUsage, host_ip: str) -> list[str]:
+    """Return the addresses that a port's `host_ip` stands for on this host."""
+    if addressing.is_interface(host_ip):
+        return [item.address for item in usage.addresses if item.interface == host_ip]
+    address = pools.canonical(host_ip)
+    known = any(item.address == address for item in usage.addresses)
+    return [address] if known or (address and addressing.in_subnet(address, _LOOPBACK)) else []
+
+
+def _may_have(usage: HostUsage, host_ip: str) -> bool:
+    """Return false only if the host is known to lack `host_ip`. Link-local addresses are not reported."""
+    if _is_wildcard(host_ip) or not usage.addresses or pools.canonical(host_ip).startswith("fe80:"):
+        return True
+    return bool(_addresses_of(usage, host_ip))
+
+
+def _is_wildcard(host_ip: str) -> bool:
+    return not host_ip or pools.canonical(host_ip) in host_usage.WILDCARDS
+
+
+def _collides(port: Port, used: HostPort, usage: HostUsage) -> bool:
+    if used.protocol != port.protocol or not used.first <= port.published_port <= used.last:
+        return False
+    if not used.address:
+        return _may_have(usage, port.host_ip)
+    if port.publish_mode != "host" and _bypasses_mesh(used.address):
+        return False
+    return _is_wildcard(port.host_ip) or used.address in (port.host_ip, *_addresses_of(usage, port.host_ip))
+
+
+def _bypasses_mesh(address: str) -> bool:
+    if addressing.in_subnet(address, _LOOPBACK):
+        return address not in _MESH_LOOPBACK_ADDRESSES
+    return addressing.in_subnet(address, "fe80::/10")
+
+
+def _describe(used: HostPort) -> str:
+    owner = used.owner or "the kernel or an unknown program"
+    return f"{owner} (bound to {used.address})" if used.address else owner
+
+
+def _port_in_use(
+    state: ClusterState, service: Service, port: Port, owner: str, nodes: list[Node]
+) -> Conflict:
+    what = f"{_format_port(service, port)} is also used by {owner} on {_format_nodes(nodes)}"
+    if port.publish_mode != "host":
+        return Conflict(
+            _hostnames(nodes),
+            f"{what}: the routing mesh sends its new connections to the service instead",
+            "publish another port, or limit the port to another address with host_ip",
+        )
+    tasks = (state.task_map_of(service.id) or {}).values()
+    assigned = {task.node_id for task in tasks if task.desired <= TaskState.RUNNING}
+    return Conflict(
+        _hostnames(nodes),
+        f"{what}: tasks cannot start there",
+        "publish another port, or keep the service away with a --constraint",
+        harmful=any(node.id in assigned for node in nodes),
+    )
+
+
+def _missing_address(service: Service, port: Port, *, everywhere: bool) -> Conflict:
+    nodes = "no node" if everywhere else "no node that can run the service"
+    missing = "an interface of that name with an address" if addressing.is_interface(port.host_ip) else "it"
+    return Conflict(
+        (),
+        f"{_format_port(service, port)} is unreachable: it is published on {port.host_ip}, but {nodes} has "
+        f"{missing}",
+        "correct host_ip, or add the address to a node",
+    )
+
+
+def _format_port(service: Service, port: Port) -> str:
+    return f"port {port.published_port or port.target_port}/{port.protocol} of service {service.name}"
+
+
+def _hostnames(nodes: Iterable[Node]) -> tuple[str, ...]:
+    return tuple(sorted(node.hostname for node in nodes))
+
+
+def _format_nodes(nodes: list[Node]) -> str:
+    names = _hostnames(nodes)
+    more = f" and {len(names) - MAX_NAMED_NODES} more" if len(names) > MAX_NAMED_NODES else ""
+    return f"{'node' if len(names) == 1 else 'nodes'} {', '.join(names[:MAX_NAMED_NODES])}{more}"
