@@ -14,6 +14,11 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.objects import NetworkKey
 
+ESP_OVERHEAD = 34
+"""Bytes that ESP adds with AES-GCM: header 8, IV 8, trailer 2, ICV 16. Docker uses an 8-byte ICV, so its MTU
+is 8 bytes larger.
+"""
+
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The attachment of a task or standalone container to a network, on any node."""

@@ -22,6 +22,7 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.network_tables import ESP_OVERHEAD
 from swarmpy.model.objects import Cluster, Network, Node, Subnet, Task
 from swarmpy.model.specs import (
     MTU_OPTION,
@@ -243,7 +244,7 @@ def _check_mtu(spec: NetworkSpec) -> None:
         )
     if mtu is not None and spec.enable_ipv6:
         min_mtu = MIN_IPV6_MTU + tables.VXLAN_OVERHEAD[6]
-        min_mtu += tables.ESP_OVERHEAD + tables.ESP_ALIGNMENT if spec.encrypted else 0
+        min_mtu += ESP_OVERHEAD + tables.ESP_ALIGNMENT if spec.encrypted else 0
         if spec.underlay_mtu < min_mtu:
             raise InvalidArgument(
                 f"invalid MTU {mtu!r}: IPv6 needs {MIN_IPV6_MTU} bytes on the overlay, which requires "

@@ -11,6 +11,7 @@ from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network_tables import (
+    ESP_OVERHEAD,
     Endpoint,
     IngressNode,
     NetworkTable,
@@ -28,10 +29,6 @@ from swarmpy.state.table import changed_ids
 DEFAULT_MTU = 1500
 VXLAN_OVERHEAD = {4: 50, 6: 70}
 """Bytes that VXLAN adds to a frame, by the IP version of the underlay."""
-ESP_OVERHEAD = 34
-"""Bytes that ESP adds with AES-GCM: header 8, IV 8, trailer 2, ICV 16. Docker uses an 8-byte ICV, so its MTU
-is 8 bytes larger.
-"""
 ESP_ALIGNMENT = 4
 """ESP pads to a multiple of this many bytes, so the underlay MTU is rounded down."""
 MIN_MTU = 68

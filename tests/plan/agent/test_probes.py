@@ -320,7 +320,7 @@ def test_probe_size_matches_largest_vxlan_packet() -> None:
     assert probes.probe_sizes({"n1": front})["192.0.2.2"] + 28 == 1500
     wide = replace(front, mtu=8950)
     assert probes.probe_sizes({"n1": front, "n2": wide})["192.0.2.2"] + 28 == 9000
-    encrypted = replace(front, mtu=1424, encrypted=True)
+    encrypted = replace(front, mtu=1416, encrypted=True)  # what an underlay of 1500 bytes gets
     assert probes.probe_sizes({"n1": encrypted})["192.0.2.2"] + 28 == 1500
     assert "1500 bytes" in probes.mtu_error_message("192.0.2.2", 1472)
     assert "1500 bytes" in probes.mtu_error_message("fd00::2", 1452)

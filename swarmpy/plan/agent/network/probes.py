@@ -23,7 +23,7 @@ from math import ceil, inf
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from swarmpy.model.network_tables import Endpoint, NetworkTable
+from swarmpy.model.network_tables import ESP_OVERHEAD, Endpoint, NetworkTable
 
 PORT = 7946
 """UDP port for probes. Swarm uses the same one between nodes, so existing firewalls allow it."""
@@ -242,15 +242,13 @@ VXLAN_OVERHEAD = 22
 """Bytes that VXLAN adds to the UDP payload: its own header and the inner Ethernet header. A probe that is
 this much larger than an overlay packet has the same size on the wire.
 """
-IPSEC_OVERHEAD = 26
-"""Additional bytes for an encrypted overlay (see `plan.network.tables.ESP_OVERHEAD`)."""
 
 
 def probe_sizes(tables: Mapping[str, NetworkTable]) -> dict[str, int]:
     """Return the datagram size in bytes that must reach each peer unfragmented, by peer address."""
     sizes: dict[str, int] = {}
     for table in tables.values():
-        size = table.mtu + VXLAN_OVERHEAD + (IPSEC_OVERHEAD if table.encrypted else 0)
+        size = table.mtu + VXLAN_OVERHEAD + (ESP_OVERHEAD if table.encrypted else 0)
         for peer in peer_addresses({table.id: table}):
             sizes[peer] = max(size, sizes.get(peer, 0))
     return sizes
