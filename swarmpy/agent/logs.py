@@ -1,4 +1,7 @@
-"""Streaming of task logs to the subscribing manager over `logs.publish`."""
+"""Streaming of task logs to the subscribing manager over `logs.publish`.
+
+The tasks' lines are merged by timestamp. When following, a `live` message marks the end of the existing ones.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,18 @@ from contextlib import suppress
 from dataclasses import replace
 
 from swarmpy.agent.tasks.worker import Worker
+from swarmpy.log_merge import LogMerge, Source, sort_key
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import LogsSubscribe
 from swarmpy.model.timestamps import parse_timestamp
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import (
+    Body,
     Channel,
     Engine,
     EngineError,
     EngineUnavailableError,
+    LogFrame,
     LogQuery,
     RemoteError,
     RpcTransport,
@@ -31,6 +37,8 @@ TASK_WAIT_TIMEOUT = 10.0
 """Seconds to wait for the assignment of a task that has not reached this node yet."""
 MAX_SUBSCRIPTIONS = 400
 """Maximum concurrent subscriptions. Each uses a connection, and a manager accepts 512 per node."""
+MAX_TASK_WAIT = 3.0
+"""Seconds for which a task whose log is slow to read may delay the other tasks' lines."""
 MAX_CHUNK_BYTES = 1 << 19
 """Maximum bytes of log data per message."""
 
@@ -67,7 +75,7 @@ class LogSender:
     async def _serve(self, request: LogsSubscribe) -> None:
         try:
             channel = await self._transport.open(
-                request.address, "logs.publish", {"subscription": request.subscription}
+                request.address, "logs.publish", {"subscription": request.subscription, "merged": True}
             )
         except (TransportError, RemoteError) as error:
             logger.info("cannot open log stream: manager=%s error=%s", request.address, error)
@@ -93,46 +101,77 @@ class LogSender:
             follow=request.follow,
             tail=request.tail,
             since=request.since,
-            timestamps=request.timestamps or request.follow,  # needed to resume the stream
+            timestamps=True,  # needed to merge and to resume
         )
-        sending = [asyncio.ensure_future(self._send(channel, task, query)) for task in request.tasks]
+        merge = LogMerge[Body](len(request.tasks), MAX_TASK_WAIT)
+        jobs = [
+            asyncio.ensure_future(self._read(source, task, query))
+            for source, task in zip(merge.sources, request.tasks, strict=True)
+        ]
+        jobs.append(asyncio.ensure_future(self._forward(merge, channel, follow=query.follow)))
         try:
-            await asyncio.gather(*sending)
+            await asyncio.gather(*jobs)
             await channel.send({"end": True})
         finally:
-            for item in sending:
-                item.cancel()
-            await asyncio.gather(*sending, return_exceptions=True)
-
-    async def _send(self, channel: Channel, task: str, query: LogQuery) -> None:
-        container = await self._wait_for_container(task) if query.follow else self._worker.container_of(task)
-        if container is None and not query.follow:
-            try:
-                await self._engine.version()  # report an outage, during which no container is known
-            except EngineError as error:
-                await self._send_error(channel, task, error)
-        while container is not None:
-            try:
-                async for frame in self._engine.logs(container.id, query):
-                    # The Engine's own messages have no timestamp.
-                    if query.follow and (at := parse_timestamp(frame.time)):
-                        query = replace(query, tail=-1, since=at + 1)
-                    for start in range(0, len(frame.data), MAX_CHUNK_BYTES):  # a TTY line can have any length
-                        data = frame.data[start : start + MAX_CHUNK_BYTES]
-                        await channel.send(
-                            {"task": task, "stream": frame.stream, "time": frame.time, "data": data}
-                        )
-            except EngineError as error:
-                if not (query.follow and isinstance(error, EngineUnavailableError)):
-                    await self._send_error(channel, task, error)
-                    return
-            container = await self._surviving_container(task) if query.follow else None
+            for job in jobs:
+                job.cancel()
+            await asyncio.gather(*jobs, return_exceptions=True)
 
     @staticmethod
-    async def _send_error(channel: Channel, task: str, error: EngineError) -> None:
-        problem = f"cannot read the logs of task {task}: {error}"
-        logger.info("cannot read task logs: task=%s error=%s", task, error)
-        await channel.send({"task": task, "problem": problem})
+    async def _forward(merge: LogMerge[Body], channel: Channel, *, follow: bool) -> None:
+        if follow:
+            async for body in merge.items(backlog_only=True):
+                await channel.send(body)
+            await channel.send({"live": True})
+        async for body in merge.items():
+            await channel.send(body)
+
+    async def _read(self, source: Source[Body], task: str, query: LogQuery) -> None:
+        try:
+            if query.follow:
+                await self._follow(source, task, query)
+            elif container := self._worker.container_of(task):
+                async for frame in self._engine.logs(container.id, query):
+                    await _put(source, task, frame)
+            else:
+                await self._engine.version()  # report an outage, during which no container is known
+        except EngineError as error:
+            logger.info("cannot read task logs: task=%s error=%s", task, error)
+            await source.put("", {"task": task, "problem": f"cannot read the logs of task {task}: {error}"})
+        source.finish()
+
+    async def _follow(self, source: Source[Body], task: str, query: LogQuery) -> None:
+        """Read a task's log until its container exits, and release `source` after the existing lines."""
+        backlog_end, last = await self._backlog_end(task, query), ""
+        if not backlog_end:
+            source.release()
+        container = await self._wait_for_container(task)
+        while container is not None:
+            with suppress(EngineUnavailableError):
+                async for frame in self._engine.logs(container.id, query):
+                    await _put(source, task, frame)
+                    last = sort_key(frame.time) or last  # the Engine's own messages have no timestamp
+                    if backlog_end and last >= backlog_end and frame.data.endswith(b"\n"):
+                        backlog_end = ""
+                        source.release()
+            source.release()
+            if last:
+                query = replace(query, tail=-1, since=parse_timestamp(last) + 1)
+            container = await self._surviving_container(task)
+
+    async def _backlog_end(self, task: str, query: LogQuery) -> str:
+        """Return the sort key of the task's last existing line, or "" if `query` selects none.
+
+        A followed stream does not mark that point. Reading the existing lines separately and then following
+        from the last one would make the Engine scan the whole log.
+        """
+        container, end = self._worker.container_of(task), ""
+        if container is not None and query.tail != 0:
+            last_line = LogQuery(tail=1, since=query.since, timestamps=True)
+            with suppress(EngineError):  # reported when the log itself is read
+                async for frame in self._engine.logs(container.id, last_line):
+                    end = sort_key(frame.time)
+        return end
 
     async def _surviving_container(self, task: str) -> Container | None:
         """Return the task's container if it is still running: an Engine restart ends all log streams."""
@@ -153,3 +192,10 @@ class LogSender:
             with suppress(TimeoutError):
                 async with asyncio.timeout(TASK_WAIT_TIMEOUT):
                     await self._worker.polled.wait()
+
+
+async def _put(source: Source[Body], task: str, frame: LogFrame) -> None:
+    for start in range(0, len(frame.data), MAX_CHUNK_BYTES):  # a TTY line can have any length
+        data = frame.data[start : start + MAX_CHUNK_BYTES]
+        body = {"task": task, "stream": frame.stream, "time": frame.time, "data": data}
+        await source.put(frame.time, body, len(data))

@@ -1,8 +1,9 @@
 """Log broker: streams task logs from their nodes to the requesting manager.
 
 The requesting manager opens a subscription, which the leader forwards to the agents over their sessions. Each
-agent then connects to the requesting manager and streams frames (`logs.publish`). Buffers are bounded, so a
-slow reader applies backpressure to the agents. Unreachable nodes are reported in the stream.
+agent then connects to the requesting manager and streams frames (`logs.publish`). The nodes' streams are
+merged by timestamp. Buffers are bounded, so a slow reader applies backpressure to the agents. Unreachable
+nodes are reported in the stream.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmpy.log_merge import LogMerge, Source
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
 from swarmpy.manager.store import Store
@@ -32,8 +34,8 @@ from swarmpy.ports import (
 
 logger = logging.getLogger(__name__)
 
-MAX_BUFFERED_FRAMES = 256
-"""Frames buffered per subscription before agents are blocked."""
+MAX_NODE_WAIT = 5.0
+"""Seconds for which a slow node may delay the other nodes' lines. Longer than an agent waits for a task."""
 SUBSCRIBE_TIMEOUT = 10.0
 """Seconds allowed for the leader to forward a subscription, and again for the agents to connect back."""
 RETRY_INTERVAL = 0.2
@@ -42,32 +44,13 @@ RETRY_INTERVAL = 0.2
 
 @dataclass(slots=True)
 class _Subscription:
-    """One reader's subscription. `pending` holds the unfinished nodes; None in `frames` marks the end."""
+    """One reader's subscription. `nodes` holds each node's tasks, and `sources` its input to the merge."""
 
     nodes: dict[str, tuple[str, ...]]
-    frames: asyncio.Queue[TaskLogFrame | None]
-    pending: set[str] = field(default_factory=set)
+    sources: dict[str, Source[TaskLogFrame]]
+    follow: bool
     connected: set[str] = field(default_factory=set)
-    closed: bool = False
-    """Whether the reader has gone."""
-    complete: set[str] = field(default_factory=set)
-    """Nodes that sent the end-of-stream marker."""
     channels: set[Channel] = field(default_factory=set)
-
-    def close(self) -> None:
-        """Mark the subscription closed and unblock any publishers waiting for queue space."""
-        self.closed = True
-        self._drain_if_closed()
-
-    async def put(self, frame: TaskLogFrame | None) -> None:
-        """Queue a frame, waiting for space unless the subscription is closed."""
-        if not self.closed:
-            await self.frames.put(frame)
-            self._drain_if_closed()  # if closed meanwhile, unblock the next waiting publisher
-
-    def _drain_if_closed(self) -> None:
-        while self.closed and not self.frames.empty():
-            self.frames.get_nowait()
 
 
 class LogBroker:
@@ -89,8 +72,9 @@ class LogBroker:
     # ------------------------------------------------------------ requesting manager
 
     async def read(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Yield the tasks' log frames as they arrive, until every node has finished or indefinitely if
-        following.
+        """Yield the tasks' log frames, until every node has finished or indefinitely if following.
+
+        Existing lines come in the order of their timestamps, and later ones as they arrive.
         """
         state = self._store.state
         nodes: dict[str, list[str]] = {}
@@ -101,18 +85,21 @@ class LogBroker:
         if not nodes:
             return
         key = random_id(self._entropy.token)
+        merge = LogMerge[TaskLogFrame](len(nodes), MAX_NODE_WAIT)
         subscription = _Subscription(
-            {node: tuple(ids) for node, ids in nodes.items()}, asyncio.Queue(MAX_BUFFERED_FRAMES), set(nodes)
+            {node: tuple(ids) for node, ids in nodes.items()},
+            dict(zip(nodes, merge.sources, strict=True)),
+            query.follow,
         )
         self._subscriptions[key] = subscription
         watchdog = asyncio.create_task(self._request_logs(key, subscription, query))
         try:
-            while (frame := await subscription.frames.get()) is not None:
+            async for frame in merge.items():
                 yield frame
         finally:
             watchdog.cancel()
             del self._subscriptions[key]
-            subscription.close()
+            merge.close()
             channels = [channel.close() for channel in subscription.channels]
             await asyncio.gather(*channels, return_exceptions=True)
             # Unsubscribe in the background, so that the reader does not wait for a dead leader.
@@ -140,7 +127,7 @@ class LogBroker:
                 "follow": query.follow,
                 "tail": query.tail,
                 "since": query.since,
-                "timestamps": query.timestamps,
+                "timestamps": True,  # for the merge; agents on 0.1.0 send them only on request
             },
         }
         missing = await self._forward_to_leader(body)
@@ -148,7 +135,7 @@ class LogBroker:
         for node in sorted(unreachable - subscription.connected):
             await self._mark_unavailable(subscription, node)
         await asyncio.sleep(SUBSCRIBE_TIMEOUT)
-        for node in sorted(subscription.pending - subscription.connected):
+        for node in sorted(subscription.nodes.keys() - subscription.connected):
             await self._mark_unavailable(subscription, node)
 
     async def _forward_to_leader(self, body: Body) -> set[str] | None:
@@ -168,18 +155,14 @@ class LogBroker:
     async def _mark_unavailable(self, subscription: _Subscription, node: str) -> None:
         subscription.connected.add(node)  # reject late output: a following reader resubscribes
         problem = f"node {node} is not available"
-        for task_id in subscription.nodes.get(node, ()):
+        source = subscription.sources[node]
+        for task_id in subscription.nodes[node]:
             service = self._service_of(task_id)
-            await subscription.put(
-                TaskLogFrame(task_id, node, service, "stderr", b"", problem=problem, node_unreachable=True)
+            await source.put(
+                "",
+                TaskLogFrame(task_id, node, service, "stderr", b"", problem=problem, node_unreachable=True),
             )
-        await self._mark_finished(subscription, node)
-
-    async def _mark_finished(self, subscription: _Subscription, node: str) -> None:
-        if node in subscription.pending:
-            subscription.pending.discard(node)
-            if not subscription.pending:
-                await subscription.put(None)
+        source.finish()
 
     async def serve_publish(self, channel: Channel, hello: Body) -> None:
         """Serve `logs.publish`: receive log frames from an agent."""
@@ -191,21 +174,25 @@ class LogBroker:
             raise RemoteError("AlreadyExists", "this node has already published to the log subscription")
         subscription.channels.add(channel)
         subscription.connected.add(node)
-        allowed = set(subscription.nodes[node])
+        allowed, source, complete = set(subscription.nodes[node]), subscription.sources[node], False
+        if subscription.follow and hello.get("merged") is not True:
+            source.release()  # an agent on 0.1.0 does not say where its existing lines end
         try:
             while True:
                 body = await channel.recv()
-                if body.get("end") is True:
-                    subscription.complete.add(node)
-                frame = self._parse_frame(node, body, allowed)
-                if frame is not None:
-                    await subscription.put(frame)
+                if (frame := self._parse_frame(node, body, allowed)) is not None:
+                    await source.put(frame.time, frame, len(frame.data))
+                elif body.get("live") is True:
+                    source.release()
+                elif body.get("end") is True:
+                    complete = True
+                    source.release()
         except TransportError:
             logger.debug("log stream ended: node=%s", node)
         finally:
             subscription.channels.discard(channel)
-            if node in subscription.complete:
-                await self._mark_finished(subscription, node)
+            if complete:
+                source.finish()
             else:  # report a broken stream, so that truncated logs do not look complete
                 await self._mark_unavailable(subscription, node)
 

@@ -26,7 +26,7 @@ class ManagersView:
 class TaskLogFrame:
     """A chunk of a task's output or, if `problem` is set, a notice of missing output.
 
-    `time` is set if timestamps were requested or the logs are being followed.
+    `time` is the Engine's timestamp of the line, if it has one.
     """
 
     task_id: str

@@ -550,7 +550,7 @@ def test_logs_are_sent_and_ended() -> None:
         await settled(rig)
         await rig.leader.send(logs_subscription(rig, "s1", "t1", "unknown"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs, 5)
-        assert rig.leader.logs[0] == {"subscription": "s1"}
+        assert rig.leader.logs[0] == {"subscription": "s1", "merged": True}
         lines = [body["data"] for body in rig.leader.logs if "data" in body]
         assert lines == [b"hello from web.1.t1\n"]
 
@@ -600,7 +600,8 @@ def test_frame_without_timestamp_does_not_restart_log(monkeypatch: pytest.Monkey
     asked: list[int] = []
 
     async def logs(_self: SimEngine, _container: str, query: LogQuery) -> AsyncIterator[LogFrame]:
-        asked.append(query.since)
+        if query.follow:
+            asked.append(query.since)
         if not query.since:
             yield LogFrame("stdout", b"one\n", "2026-01-01T00:00:00Z")
         yield LogFrame("stdout", b"grabbing logs: it is damaged\n", "Error")
@@ -629,13 +630,13 @@ def test_broken_log_stream_leaks_nothing(trouble: str) -> None:
             await asyncio.sleep(0.1)
         else:
             await rig.leader.send(logs_subscription(rig, "s1", "t1", follow=True))
-            await rig.wait_until(lambda: len(rig.leader.logs) == 2, 5)
+            await rig.wait_until(lambda: {"live": True} in rig.leader.logs, 5)
         if trouble == "engine":  # nothing is sent twice after recovery
             rig.dockerd.crash()
             await asyncio.sleep(2)
             rig.dockerd.restart()
             rig.dockerd.containers[rig.containers_of("t1")[0].id].print(rig.clock.now(), "stdout", "one more")
-            await rig.wait_until(lambda: len(rig.leader.logs) == 3, 20)
+            await rig.wait_until(lambda: len(rig.leader.logs) == 4, 20)
         if trouble != "address":
             rig.net.reset(HOSTS[0], "10.0.0.9")
         await rig.wait_until(lambda: rig.agent._logs._subscriptions == {}, 10)

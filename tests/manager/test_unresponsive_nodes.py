@@ -261,24 +261,3 @@ def test_truncated_log_stream_is_reported(says_end: bool) -> None:
         assert problems(frames) == ([] if says_end else ["node a is not available"])
 
     assert in_virtual_time(read) < 2
-
-
-def test_closing_reader_unblocks_all_publishers() -> None:
-    """Each blocked publisher fills the freed queue slot, so the queue must be drained again after each."""
-
-    async def read() -> None:
-        subscription = manager_logs._Subscription({}, asyncio.Queue(manager_logs.MAX_BUFFERED_FRAMES))
-        frame = TaskLogFrame("t", "n", "s", "stdout", b"x")
-
-        async def publish() -> None:
-            while not subscription.closed:
-                await subscription.put(frame)
-
-        nodes = [asyncio.ensure_future(publish()) for _ in range(3 * manager_logs.MAX_BUFFERED_FRAMES)]
-        await asyncio.sleep(1)
-        subscription.close()
-        _, left = await asyncio.wait(nodes, timeout=1)
-        await stop_jobs(left)
-        assert not left
-
-    in_virtual_time(read)

@@ -19,6 +19,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route, api_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.log_merge import sort_key
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
@@ -28,6 +29,8 @@ from swarmpy.state.snapshot import ClusterState
 
 STDOUT, STDERR, SYSTEM = 1, 2, 3
 MAX_BUFFERED_FRAMES = 64
+MAX_WRITE_BYTES = 1 << 16
+"""Lines that are already queued are written together, up to about this size."""
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 16.0
 """Exponential backoff, in seconds, for resubscribing to a node that was lost while following logs."""
 INCOMPLETE_WARNING = (
@@ -99,8 +102,8 @@ class _LogReader:
         self._jobs: set[asyncio.Task[None]] = set()
         self._known_tasks: set[str] = set()
         self._active_reads = 0
-        self._since: dict[str, int] = {}
-        """Timestamp of the last frame received from each task, in ns."""
+        self._last_time: dict[str, str] = {}
+        """Timestamp of the last frame received from each task, as a sort key."""
         self._last_problem: dict[str, str] = {}
         """The last problem reported for each task."""
         self._retry_delays: dict[str, float] = {}
@@ -129,6 +132,11 @@ class _LogReader:
         """Return the next frame, or None at the end."""
         return await self._frames.get()
 
+    @property
+    def has_next(self) -> bool:
+        """Whether `next` would return without waiting."""
+        return not self._frames.empty()
+
     def _read(self, tasks: tuple[str, ...], query: LogQuery, delay: float = 0.0) -> None:
         self._active_reads += 1
         self._spawn(self._pump(tasks, query, delay))
@@ -153,11 +161,12 @@ class _LogReader:
         if not frame.problem:
             self._last_problem.pop(task_id, None)
             self._retry_delays.pop(task_id, None)
-            self._since[task_id] = parse_timestamp(frame.time) or self._since.get(task_id, 0)
+            self._last_time[task_id] = sort_key(frame.time) or self._last_time.get(task_id, "")
         elif self._query.follow:
             if frame.node_unreachable and await self._is_desired_running(task_id):
-                since = self._since.get(task_id)
-                retry_query = self._query if since is None else replace(self._query, tail=-1, since=since + 1)
+                retry_query = self._query
+                if (last := self._last_time.get(task_id)) is not None:
+                    retry_query = replace(retry_query, tail=-1, since=parse_timestamp(last) + 1)
                 delay = self._retry_delays.get(task_id, MIN_RETRY_DELAY)
                 self._retry_delays[task_id] = min(2 * delay, MAX_RETRY_DELAY)
                 self._read((task_id,), retry_query, delay)
@@ -205,32 +214,34 @@ async def _stream(
     timestamps = body.loose_flag(request, "timestamps")
     await response.prepare(request)
     problems: list[str] = []
+    output = bytearray()
     async with reader:
         reader.begin(tasks)
         while (frame := await reader.next()) is not None:
-            if frame.problem:
-                if frame.problem not in problems:
-                    problems.append(frame.problem)
-                if not follow:
-                    continue
-            time = (frame.time or render.timestamp(clock.now())) if timestamps else ""
-            for stream, line in format_lines(replace(frame, time=time), details=details):
-                await response.write(line if tty else mux_frame(stream, line))
+            if frame.problem and frame.problem not in problems:
+                problems.append(frame.problem)
+            if follow or not frame.problem:
+                time = (frame.time or render.timestamp(clock.now())) if timestamps else ""
+                for stream, line in format_lines(frame, time=time, details=details):
+                    output += line if tty else mux_frame(stream, line)
+            if output and (len(output) >= MAX_WRITE_BYTES or not reader.has_next):
+                await response.write(bytes(output))
+                output.clear()
     if problems and not follow:
         line = INCOMPLETE_WARNING.format(reasons="; ".join(problems)).encode()
-        await response.write(line if tty else mux_frame(SYSTEM, line))
-    await response.write_eof()
+        output += line if tty else mux_frame(SYSTEM, line)
+    await response.write_eof(bytes(output))
     return response
 
 
-def format_lines(frame: TaskLogFrame, *, details: bool) -> Iterator[tuple[int, bytes]]:
-    """Yield (stream, text) for each line of a frame, prefixed with the timestamp and details if requested.
+def format_lines(frame: TaskLogFrame, *, details: bool, time: str = "") -> Iterator[tuple[int, bytes]]:
+    """Yield (stream, text) for each line of a frame, prefixed with `time` and, if requested, the details.
 
     A problem becomes a line on stderr, so that a following client sees it immediately.
     """
     data = f"{frame.problem}\n".encode() if frame.problem else frame.data
     stream = STDERR if frame.problem or frame.stream == "stderr" else STDOUT
-    prefix = f"{frame.time} ".encode() if frame.time else b""
+    prefix = f"{time} ".encode() if time else b""
     if details:
         prefix += (
             f"com.docker.swarm.node.id={frame.node_id},com.docker.swarm.service.id={frame.service_id},"
