@@ -20,6 +20,7 @@ from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
 from swarmpy.agent.network.diagnostics import NodeDiagnostics
 from swarmpy.agent.network.endpoints import AgentEndpointHandler
 from swarmpy.agent.network.engine_networks import EngineNetworks, remove_engine_networks
+from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
@@ -114,6 +115,7 @@ class _NodeNetwork:
             node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes,
             read_host,
         )  # fmt: skip
+        self.host_ports = HostPortFlusher(ports.mesh, state)
         self._trigger = trigger
 
     def begin_session(self, probe_key: bytes) -> None:
@@ -138,6 +140,7 @@ class _NodeNetwork:
 
     def containers_polled(self, started_at: float) -> None:
         self.link_monitor.containers_polled(started_at)
+        self.host_ports.containers_polled()
         self.reconciler.wake_up()
         if self.reconciler.tables:  # otherwise the periodic poll of standalone containers is enough
             self.attachments.wake_up()
@@ -260,6 +263,7 @@ class Agent:
             asyncio.create_task(_supervise(self._network.peer_monitor.run), name="peer-monitor"),
             asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(_supervise(self._host.run), name="host-monitor"),
+            asyncio.create_task(_supervise(self._network.host_ports.run), name="host-ports"),
         ]
 
     @staticmethod

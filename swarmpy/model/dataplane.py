@@ -212,3 +212,17 @@ class DnsAnswer:
     passed: bool = False
     """The client's resolver should try its next configured server."""
     ttl: int = 600
+
+
+@dataclass(frozen=True, slots=True)
+class HostBinding:
+    """A host-mode port. `bind` is an address, an interface, or "" for all addresses.
+
+    `sandbox` is the path of its container's network namespace, or "" if the container is gone.
+    """
+
+    protocol: str
+    bind: str
+    published: int
+    target: int
+    sandbox: str

@@ -8,7 +8,7 @@ the node's ingress namespace.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -16,6 +16,7 @@ from swarmpy.model.dataplane import (
     DnsAnswer,
     DnsQuery,
     FirewallTable,
+    HostBinding,
     IpsecTable,
     L2Endpoint,
     Link,
@@ -117,6 +118,12 @@ class RoutingMesh(Protocol):
 
     async def clear(self) -> None:
         """Remove all routing mesh state."""
+
+    async def flush_host_ports(self, bindings: Collection[HostBinding]) -> None:
+        """Delete the flows to these host-mode ports that do not lead to their containers.
+
+        Established TCP and SCTP connections are kept. This works without a routing mesh too.
+        """
 
 
 class Firewall(Protocol):

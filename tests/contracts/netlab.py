@@ -223,6 +223,36 @@ def exchange(connection: socket.socket) -> str:
     return connection.recv(100).decode().split()[0]
 
 
+@contextmanager
+def tcp_pair(
+    client: str, address: str, port: int, server: str, target: int
+) -> Iterator[tuple[socket.socket, socket.socket]]:
+    """Yield both ends of a connection from the namespace `client` to a new listener in `server`."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with run_in_netns(server, lambda: socket.create_server(("", target), family=family)) as listener:
+        listener.settimeout(5)
+        with (
+            run_in_netns(client, socket.create_connection, (address, port), 5) as near,
+            listener.accept()[0] as far,
+        ):
+            far.settimeout(5)
+            yield near, far
+
+
+def half_close(closing: socket.socket, other: socket.socket) -> None:
+    """Close one direction, and return once the FIN is acknowledged."""
+    closing.shutdown(socket.SHUT_WR)
+    assert other.recv(1) == b""
+    other.send(b"x")
+    assert closing.recv(1) == b"x"
+
+
+def flows(space: str, text: str) -> list[list[str]]:
+    """Return the fields of the conntrack entries that contain `text`. The fifth is the remaining time."""
+    shown = run_in_netns(space, Path("/proc/thread-self/net/nf_conntrack").read_text)
+    return [line.split() for line in shown.splitlines() if text in line]
+
+
 def udp_socket(space: str, address: str, port: int) -> socket.socket:
     """Return a connected UDP socket."""
     made = run_in_netns(

@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
+from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import Balancer, NetworkError, SandboxTable, VirtualService
@@ -27,10 +28,13 @@ from tests.contracts.netlab import (
     call,
     connect,
     exchange,
+    flows,
+    half_close,
     hammer,
     ip,
     raw_sctp,
     sctp_init,
+    tcp_pair,
     udp_socket,
     without_syn_retransmits,
 )
@@ -172,20 +176,50 @@ async def test_idle_connections_are_kept_for_days(lab: Lab) -> None:
     await balancer.clear(lab.client)
 
 
+@pytest.mark.parametrize("closer", ["client", "server"])
+@pytest.mark.parametrize("path", ["ipv4", "ipv6", "own"])
+async def test_half_closed_connection_is_kept(balancer: Balancer, lab: Lab, path: str, closer: str) -> None:
+    vip, backend = (VIP6, BACKENDS6[0]) if path == "ipv6" else (VIP, BACKENDS[0])
+    server = lab.backends[BACKENDS[0]]
+    client = server if path == "own" else lab.client
+    await balancer.apply(client, table(backend, vip=vip), None)
+    with tcp_pair(client, vip, 81, server, 81) as (near, far):
+        port = near.getsockname()[1]
+        first, second = (near, far) if closer == "client" else (far, near)
+        half_close(first, second)
+        [flow] = flows(client, f"sport={port} dport=81 ")
+        assert (flow[5], int(flow[4]) > 1800) == ("CLOSE_WAIT", True), flow
+        # iptables cannot hide the client's FIN from IPVS. tests/qemu has a kernel with IPVS and nftables.
+        if balancer.name == "ipvs" and (closer == "server" or isinstance(balancer._marker(), NftMarker)):
+            assert int(ipvs_connection(client, port)[8]) > 1800
+        second.shutdown(socket.SHUT_WR)
+        assert first.recv(1) == b""
+        if balancer.name == "ipvs":  # a closed connection must not linger, nor pin its source port
+            assert ipvs_connection(client, port)[7] == "TIME_WAIT"
+
+
+def ipvs_connection(space: str, port: int) -> list[str]:
+    shown = run_in_netns(space, Path("/proc/thread-self/net/ip_vs_conn").read_text)
+    [found] = [
+        row for row in map(str.split, shown.splitlines()) if row[2] == f"{port:04X}" and row[4] == "0051"
+    ]
+    return found
+
+
 async def test_udp_flow_moves_when_backend_is_removed(balancer: Balancer, lab: Lab) -> None:
     first = table(*BACKENDS[:2])
     await balancer.apply(lab.client, first, None)
     with udp_socket(lab.client, VIP, 80) as made, udp_socket(lab.client, VIP, 80) as other:
-        flows = {}
+        by_backend = {}
         for item in (made, other):
             item.send(b"x")
-            flows[item.recv(100).decode().split()[0]] = item
-        assert set(flows) == set(BACKENDS[:2])
+            by_backend[item.recv(100).decode().split()[0]] = item
+        assert set(by_backend) == set(BACKENDS[:2])
         await balancer.apply(lab.client, table(BACKENDS[1], BACKENDS[2]), first)
-        flows[BACKENDS[0]].send(b"x")
-        assert flows[BACKENDS[0]].recv(100).decode().split()[0] in BACKENDS[1:]
-        flows[BACKENDS[1]].send(b"x")
-        assert flows[BACKENDS[1]].recv(100).decode().split()[0] == BACKENDS[1]
+        by_backend[BACKENDS[0]].send(b"x")
+        assert by_backend[BACKENDS[0]].recv(100).decode().split()[0] in BACKENDS[1:]
+        by_backend[BACKENDS[1]].send(b"x")
+        assert by_backend[BACKENDS[1]].recv(100).decode().split()[0] == BACKENDS[1]
 
 
 async def test_udp_flow_older_than_service_reaches_it(balancer: Balancer, lab: Lab) -> None:

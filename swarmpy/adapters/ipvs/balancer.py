@@ -76,6 +76,7 @@ class IpvsBalancer:
     def _apply(self, sandbox: str, table: SandboxTable) -> str:
         marker, desired = self._marker(), diff.backends_of(table)
         kernel.configure()
+        conntrack.keep_half_closed()
         current = marker.read(sandbox)
         known = diff.without_flags(current.numbers)
         services, numbers = _allocate_numbers(desired, known, _remove_drained(known))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from swarmpy.adapters.ipvs import half_close
 from swarmpy.adapters.ipvs.diff import MARK, MASK, NO_BACKENDS, backends_of, has_no_backends, marks_of
 from swarmpy.adapters.ipvs.fwmark import MarkState
 from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, policy_routing
@@ -45,14 +46,14 @@ class NftMarker:
         )
 
     def read(self, sandbox: str) -> MarkState:
-        """Return the marking state. A ruleset written by the nftables balancer counts as drift."""
+        """Return the marking state. A ruleset of the nftables balancer or of 0.1.0 counts as drift."""
         found = fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
         numbers = {}
         for chain in found.chains:
             if chain.startswith(("m4.", "m6.")):
                 _, number, vip = chain.split(".", 2)
                 numbers[vip.replace("_", ":")] = int(number)
-        intact = bool(found.label) and balancer_rules.IPVS_MARK_CHAIN in found.chains
+        intact = bool(found.label) and {balancer_rules.IPVS_MARK_CHAIN, half_close.CHAIN} <= set(found.chains)
         intact = intact and found.env_digest == fingerprint.digest(policy_routing.environment())
         return MarkState(numbers, found.label if intact else "", found)
 
@@ -107,6 +108,7 @@ def _render_full(
         " chain refuse { type filter hook output priority 0;"
         f" {_MATCH_NO_BACKENDS} meta l4proto tcp reject with tcp reset; {_MATCH_NO_BACKENDS} reject; }}",
         f" chain in {{ type nat hook input priority 100; {balancer_rules.KEEP_TRACKING}; }}",
+        *half_close.RULES,
         "}",
         *(balancer_rules.return_rules(table, path) if path else ()),
         *_add_chains(_Chain.of(vip, number) for vip, number in numbers.items()),

@@ -31,7 +31,7 @@ from swarmpy.adapters.ipvs.diff import (
     is_ipv6,
     is_managed,
 )
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import conntrack, netlink, routes
 from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
@@ -55,10 +55,11 @@ _PRIORITY = 20_001
 _GET_SERVICE, _GET_SERVERS, _SET_CONFIG, _GET_CONFIG = 4, 8, 12, 13
 _HASHED, _FWD_MASK = 0x2, 0x7
 _PROC_IP_VS = Path("/proc/thread-self/net/ip_vs")
-TIMEOUTS = (432_000, 120, 300)
-"""Idle timeouts in seconds: established TCP, closing TCP, UDP.
+TIMEOUTS = (432_000, conntrack.HALF_CLOSED_TIMEOUT, 300)
+"""Idle timeouts in seconds: established TCP, TCP that the server has half-closed, UDP.
 
-The first matches conntrack's default. IPVS's own 15 minutes would break idle connections.
+The first matches conntrack's default. IPVS's own 15 minutes would break idle connections. For
+connections that the client has half-closed, see half_close.py.
 """
 SYSCTLS = {
     "conntrack": "1",  # must agree with the container's own conntrack-based rules (for DNS)

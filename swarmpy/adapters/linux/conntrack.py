@@ -1,4 +1,4 @@
-"""Deletion of stale conntrack entries in the calling thread's network namespace.
+"""Stale conntrack entries and conntrack timeouts in the calling thread's network namespace.
 
 A flow is bound to a backend by its first packet. A TCP connection ends when its backend does, but a UDP flow
 lasts as long as the client keeps sending. It would stay bound to a removed backend, or to none if it started
@@ -18,6 +18,10 @@ from dataclasses import dataclass, field
 from swarmpy.adapters.linux import netlink, routes
 from swarmpy.adapters.linux.netlink import Message, Netlink, attributes, nested
 
+PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
+HALF_CLOSED_TIMEOUT = 3600
+"""Seconds for which a TCP connection may be idle after one side has closed it."""
+_CLOSE_WAIT_SYSCTL, _KERNEL_CLOSE_WAIT = "netfilter/nf_conntrack_tcp_timeout_close_wait", "60"
 _GET, _DELETE = (1 << 8) | 1, (1 << 8) | 2
 _ORIGINAL, _REPLY, _STATUS, _ID, _ZONE = 1, 2, 3, 12, 18
 _SEEN_REPLY = 0x2
@@ -37,6 +41,16 @@ class Flow:
     backend: str
     backend_port: int
     key: bytes = field(repr=False)
+
+
+def keep_half_closed() -> None:
+    """Raise the namespace's timeout for half-closed connections, unless someone has configured it.
+
+    An entry that expires takes its address translation and its mark with it, and the late reply is lost.
+    Raises NetworkError.
+    """
+    if routes.read_sysctl(_CLOSE_WAIT_SYSCTL) == _KERNEL_CLOSE_WAIT:
+        routes.write_sysctl(_CLOSE_WAIT_SYSCTL, str(HALF_CLOSED_TIMEOUT))
 
 
 def delete_flows(predicate: Callable[[Flow], bool]) -> int:

@@ -118,6 +118,7 @@ class NftBalancer:
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
+        conntrack.keep_half_closed()
         label, current = balancer_rules.digest(table), self._read_fingerprint(sandbox)
         if current.label == label and current.env_digest == fingerprint.digest(policy_routing.environment()):
             return label

@@ -7,15 +7,17 @@ namespace cannot handle. See mesh_rules.py for the rules and fingerprint.py for 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from swarmpy.adapters.linux import conntrack, routes, veth
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import (
     balancer_rules,
     fingerprint,
+    host_ports,
     ipv6,
     libnftables,
     mesh_rules,
@@ -32,9 +34,11 @@ from swarmpy.adapters.nftables.mesh_rules import (
     VethPair,
 )
 from swarmpy.adapters.nftables.monitor import ObservationCache
+from swarmpy.model.dataplane import HostBinding
 from swarmpy.ports import MeshPort, MeshTable, NetworkError
 
-_PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
+logger = logging.getLogger(__name__)
+
 _DESCRIPTION = "the routing mesh"
 
 
@@ -80,6 +84,10 @@ class NftMesh:
         """Remove the mesh's rules and veth pair."""
         async with self._lock:
             await worker_thread.run(_DESCRIPTION, self._clear)
+
+    async def flush_host_ports(self, bindings: Collection[HostBinding]) -> None:
+        """Delete the flows to these host-mode ports that do not lead to their containers."""
+        await worker_thread.run("host-mode ports", host_ports.delete_stale_flows, self._host, bindings)
 
     def _observe(self) -> str:
         if found := self._cache.lookup(self._host):
@@ -128,6 +136,7 @@ class NftMesh:
         for name in ("all", bridge, INNER):
             routes.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
         routes.write_sysctl("ipv4/ip_forward", "1")
+        conntrack.keep_half_closed()
         routes.set_default_route(pair.outer, INNER)
         # Replies from containers go to the host, even if the client's address is in the ingress subnet.
         routes.set_egress_route(bridge, pair.outer, INNER)
@@ -182,7 +191,7 @@ class NftMesh:
         if before is not None and balancer_rules.digest(before) == current.label:
             known = mesh_rules.expand_interfaces(before.hosts, addresses)
         if not current.label or current.env_digest != env_digest:
-            self._run(mesh_rules.render_host_full(hosts, pair, restricted=self._restricted))
+            self._replace_host_rules(hosts, pair)
             known = None
         else:
             self._run(current.delete_commands(mesh_rules.TABLE) + mesh_rules.render_host_diff(hosts, known))
@@ -192,6 +201,15 @@ class NftMesh:
         if known is None or set(known) != set(hosts):
             _delete_host_flows(hosts, pair)
         self._fingerprints[self._host] = fingerprint.write(NAME, HOST_MAPS, label, env_digest)
+
+    def _replace_host_rules(self, hosts: Iterable[HostPort], pair: VethPair) -> None:
+        rules = mesh_rules.render_host_full(hosts, pair, restricted=self._restricted)
+        try:
+            self._run(rules + mesh_rules.render_timeout_policy())
+        except NetworkError as error:
+            self._run(rules)
+            logger.info("conntrack timeout policy unavailable, using the host-wide timeout: error=%s", error)
+            conntrack.keep_half_closed()
 
     def _clear(self) -> None:
         network_id = run_in_netns(self._host, veth.ingress_network_id)
@@ -290,7 +308,7 @@ def _link_state(name: str) -> tuple[object, ...]:
 def _delete_ingress_flows(table: MeshTable, pair: VethPair) -> None:
     """Delete ingress flows that do not go to a current backend of their port."""
     desired = {
-        (_PROTOCOL_NUMBERS.get(port.protocol, 0), port.published): port.backend_ports()
+        (conntrack.PROTOCOL_NUMBERS.get(port.protocol, 0), port.published): port.backend_ports()
         for port in table.ports
     }
 
@@ -304,7 +322,9 @@ def _delete_ingress_flows(table: MeshTable, pair: VethPair) -> None:
 
 def _delete_host_flows(hosts: Iterable[HostPort], pair: VethPair) -> None:
     """Delete flows that enter the mesh on an unpublished port, or bypass it on a published one."""
-    published = {(_PROTOCOL_NUMBERS.get(protocol, 0), port, address) for protocol, port, address in hosts}
+    published = {
+        (conntrack.PROTOCOL_NUMBERS.get(protocol, 0), port, address) for protocol, port, address in hosts
+    }
     local_addresses = {address.address for address in routes.addresses()}
 
     def is_stale(flow: conntrack.Flow) -> bool:

@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from swarmpy.adapters.linux.conntrack import HALF_CLOSED_TIMEOUT
 from swarmpy.adapters.nftables.balancer_rules import KEEP_TRACKING, LINK_RE, MARK, rotate_backends, validated
 from swarmpy.model import addressing
 from swarmpy.ports import MeshPort, MeshTable, NetworkError
 
 NAME = "swarmpy_mesh"
 TABLE = f"inet {NAME}"
-HOST_RULES_VERSION = 5
+HOST_RULES_VERSION = 6
 """Increment this when the host rules for the same ports change, so that older rulesets are replaced."""
 HOST_MAPS = ("pub", "pubat", "pubat6")
 MAPS = ("pub",)
@@ -101,6 +102,18 @@ def render_host_full(hosts: Iterable[HostPort], pair: VethPair, *, restricted: b
         *([_RESTRICT_RULES] if restricted else []),
         "}", *_host_elements("add", hosts), "",
     ])  # fmt: skip
+
+
+def render_timeout_policy() -> str:
+    """Render commands that extend the timeout of half-closed connections, for the mesh's flows only.
+
+    They need a kernel with CONFIG_NF_CONNTRACK_TIMEOUT, and the `enter` chain of `render_host_full`.
+    """
+    policy = f"protocol tcp; policy = {{ close_wait: {HALF_CLOSED_TIMEOUT} }};"
+    return (
+        f"table {TABLE} {{\n ct timeout half_closed {{ {policy} }}\n}}\n"
+        f'insert rule {TABLE} enter meta l4proto tcp ct timeout set "half_closed"\n'
+    )
 
 
 def render_host_diff(hosts: Iterable[HostPort], known: Iterable[HostPort] | None) -> str:

@@ -12,10 +12,11 @@ from swarmpy.ports import ObservedContainer
 
 @dataclass(frozen=True, slots=True)
 class Sandbox:
-    """A running container's network namespace path and its Engine endpoint IDs."""
+    """A running container's network namespace path, Engine endpoint IDs and host-mode ports."""
 
     path: str
     endpoints: tuple[str, ...]
+    ports: tuple[tuple[str, int, int], ...] = ()
 
 
 def to_container(container: ObservedContainer) -> Container:
@@ -57,6 +58,7 @@ def running_sandboxes(
         key(container): Sandbox(
             container.sandbox if container.pid else "",
             tuple(endpoint_id for _, endpoint_id in container.networks if endpoint_id),
+            container.ports,
         )
         for container in containers
         if container.state in ("running", "paused", "restarting")

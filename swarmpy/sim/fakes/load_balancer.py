@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from swarmpy.model import codec
+from swarmpy.model.dataplane import HostBinding
 from swarmpy.ports import MeshTable, NetworkError, SandboxTable
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -274,3 +275,6 @@ class SimMesh:
             self.kernel.mesh = None
 
         await self.kernel.request(remove)
+
+    async def flush_host_ports(self, bindings: Collection[HostBinding]) -> None:
+        """Do nothing: the simulated kernel tracks no flows."""
