@@ -23,6 +23,8 @@ from dataclasses import asdict, dataclass, replace
 from ipaddress import IPv6Address
 from pathlib import Path
 
+import msgspec
+
 from swarmpy.lab.errors import LabError
 
 DEFAULT_NAME = "lab"
@@ -185,10 +187,10 @@ def create(
 
 
 def load(name: str) -> Lab:
-    """Load the lab called `name`. Raises LabError if it is missing or incomplete."""
+    """Load the lab called `name`. Raises LabError if it is missing, incomplete or damaged."""
     path = lab_dir(name) / "lab.json"
     try:
-        return _decode(path.read_text())
+        return _read(path)
     except FileNotFoundError:
         if path.parent.exists():
             raise LabError(
@@ -201,19 +203,22 @@ def load(name: str) -> Lab:
 
 
 def list_labs() -> list[Lab]:
-    """Return all labs on this host, sorted by name."""
+    """Return all labs on this host whose layout is readable, sorted by name."""
     labs = []
     for path in sorted(root_dir().glob("*/lab.json")):
-        with suppress(FileNotFoundError):  # removed concurrently
-            labs.append(_decode(path.read_text()))
+        with suppress(FileNotFoundError, LabError):  # removed concurrently, or damaged
+            labs.append(_read(path))
     return labs
 
 
-def _decode(text: str) -> Lab:
-    record = json.loads(text)
-    nodes = tuple(Node(**node) for node in record.pop("nodes"))
-    owner = tuple(record["owner"]) if record.get("owner") else None
-    return Lab(**(record | {"nodes": nodes, "folder": Path(record["folder"]), "owner": owner}))
+def _read(path: Path) -> Lab:
+    """Read a layout, ignoring fields that another version added. Raises LabError if it is damaged."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Lab, dec_hook=lambda kind, value: kind(value))
+    except ValueError as error:
+        raise LabError(
+            f"cannot read {path}: {error}; remove the lab with `swarmpy lab down --name {path.parent.name}`"
+        ) from None
 
 
 def create_mount_points(points: Sequence[str]) -> None:
@@ -231,7 +236,7 @@ def create_mount_points(points: Sequence[str]) -> None:
 def clean_up_root() -> None:
     """Remove the shared mount points and root directory if no labs remain."""
     with _locked_root() as base:
-        if list_labs():
+        if any(base.glob("*/lab.json")):
             return
         record_file = base / "made"
         for point in record_file.read_text().split() if record_file.exists() else []:

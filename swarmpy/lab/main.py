@@ -36,11 +36,8 @@ def main(argv: list[str]) -> int:
         print(f"swarmpy lab: {error}", file=sys.stderr)
         return 1
     except PermissionError as error:
-        print(
-            f"swarmpy lab: permission denied for {error.filename}: labs are owned by root; "
-            f"{preflight.SUDO_HINT}",
-            file=sys.stderr,
-        )
+        hint = f": labs are owned by root; {preflight.SUDO_HINT}" if os.geteuid() else ""
+        print(f"swarmpy lab: permission denied for {error.filename}{hint}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         print("swarmpy lab: interrupted", file=sys.stderr)

@@ -18,7 +18,7 @@ from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import Process, log_tail, read_pid_file, run, spawn, wait_until, write_pid_file
 
 PROGRAMS = ("engine", "daemon")
-MOUNT_POINTS = ("/var/lib/docker", "/var/lib/swarmpy")
+MOUNT_POINTS = ("/var/lib/docker", "/var/lib/swarmpy", "/var/log/swarmpy")
 _BCRYPT = "$2y$05$CCCCCCCCCCCCCCCCCCCCC..gW2XyDCKbuE5UXrgvB9KCQKDwf/Sui"
 """bcrypt hash of `layout.AUTH_REGISTRY_PASSWORD`. The registry supports no other hash."""
 
@@ -97,6 +97,7 @@ def prepare(lab: Lab, node: Node, *, driver: str) -> None:
         [str(node_dir / "etc"), "/etc"],
         [str(node_dir / "docker"), "/var/lib/docker"],
         [str(node_dir / "swarmpy"), "/var/lib/swarmpy"],
+        [str(node_dir / "log"), "/var/log/swarmpy"],
         [str(node_dir / "sockets" / "swarmpy"), "/run/swarmpy"],
     ]
     boot = {"hostname": node.name, "cgroup": _cgroup(lab, node), "binds": binds}

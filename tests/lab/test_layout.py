@@ -1,0 +1,45 @@
+"""A lab's state file may come from another version, or be damaged."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import layout
+from swarmpy.lab.main import main
+
+NAME = f"layout-{os.getpid()}"
+
+
+@pytest.fixture
+def lab(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> layout.Lab:
+    monkeypatch.setenv("SWARMPY_LAB_DIR", str(tmp_path_factory.mktemp("l")))
+    return layout.create(NAME, 1, 0, cluster=False, owner=(1, 2))
+
+
+def state_file(lab: layout.Lab) -> Path:
+    return lab.folder / "lab.json"
+
+
+def test_unknown_fields_are_ignored(lab: layout.Lab) -> None:
+    record = json.loads(state_file(lab).read_text())
+    record["future"] = record["nodes"][0]["future"] = 1
+    state_file(lab).write_text(json.dumps(record))
+    assert layout.load(NAME) == lab
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"name": "x"}', b'{"nodes": 1}', b'{"name": "\xff"}'])
+def test_lab_with_a_damaged_file_can_be_removed(
+    lab: layout.Lab, content: bytes, capsys: pytest.CaptureFixture[str]
+) -> None:
+    state_file(lab).write_bytes(content)
+    assert main(["status", "--name", NAME]) == 1
+    assert f"swarmpy lab down --name {NAME}" in capsys.readouterr().err
+    other = layout.create(f"{NAME}b", 1, 0, cluster=False)
+    assert main(["down", "--name", other.name]) == 0
+    assert main(["down", "--name", NAME]) == 0
+    assert not layout.root_dir().exists()
