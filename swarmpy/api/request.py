@@ -41,6 +41,20 @@ async def read_object(request: web.Request) -> dict[str, Any]:
     return parse_object(data)
 
 
+async def read_required_object(request: web.Request) -> dict[str, Any]:
+    """Like `read_object`, for a request that cannot succeed with an empty body."""
+    await read_required(request)
+    return await read_object(request)
+
+
+async def read_required(request: web.Request) -> bytes:
+    """Read the request body. Raises HttpError 400 if it is empty."""
+    data = await request.read()
+    if not data or data.isspace():
+        raise HttpError(400, "the request body is empty: send a JSON object")
+    return data
+
+
 async def read_large_object(request: web.Request, limit: int) -> dict[str, Any]:
     """Read a JSON object of up to `limit` bytes, for requests that may exceed MAX_BODY_BYTES."""
     data = bytearray()

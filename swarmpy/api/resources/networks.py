@@ -21,6 +21,7 @@ from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
+from swarmpy.api.resources.local_networks import local_network_error
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK
@@ -148,8 +149,8 @@ class NetworksApi:
 
     async def create(self, request: web.Request) -> web.Response:
         """POST /networks/create. Creates a cluster network if the driver is overlay or the scope is swarm."""
-        data = await request.read()
-        raw = normalize_keys(NetworkSpec, body.parse_object(data) if data else {})
+        data = await body.read_required(request)
+        raw = normalize_keys(NetworkSpec, body.parse_object(data))
         name = raw.get("Name")
         if raw.get("Driver") != "overlay" and raw.get("Scope") != "swarm":
             state = await self._state()
@@ -255,6 +256,8 @@ class NetworksApi:
                 error.status == 404 or await _engine_has_network(self._context, reference)
             ):
                 return None
+            if error.status == 404 and (message := await local_network_error(self._context, reference)):
+                raise HttpError(404, message) from None
             raise
         if (
             swarm_only

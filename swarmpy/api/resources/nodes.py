@@ -66,7 +66,7 @@ class NodesApi:
         """POST /nodes/{id}/update. Replaces the whole spec. As in Docker the reply has no body, unless the
         client asks for ?warnings=true.
         """
-        raw = normalize_keys(NodeSpec, await body.read_object(request))
+        raw = normalize_keys(NodeSpec, await body.read_required_object(request))
         version = body.version_index(request, "node")
         text = compact_json(raw)
         with plain_errors():

@@ -72,14 +72,14 @@ class SecretsConfigsApi:
 
     async def create(self, request: web.Request) -> web.Response:
         """Create an object with its first revision."""
-        spec, data = split_data(await body.read_object(request))
+        spec, data = split_data(await body.read_required_object(request))
         request_id, key = self._context.request_id(request), self._context.new_id()
         command = CreateFile(request_id=request_id, kind=self._name, id=key, spec=spec, data=data)
         return render.json_response({"ID": (await self._context.submit(command)).id}, 201)
 
     async def update(self, request: web.Request) -> web.Response:
         """Update the labels, the only change that Docker allows."""
-        spec, data = split_data(await body.read_object(request))
+        spec, data = split_data(await body.read_required_object(request))
         version = body.version_index(request, self._name)
         request_id, item = self._context.request_id(request), await self._find(request)
         await self._context.submit(
@@ -91,7 +91,7 @@ class SecretsConfigsApi:
 
     async def revise(self, request: web.Request) -> web.Response:
         """Add a revision from {"Data": BASE64}. Return its ID and the services being updated to it."""
-        data = body.convert(_RevisionBody, await body.read_object(request)).data
+        data = body.convert(_RevisionBody, await body.read_required_object(request)).data
         before = await self._context.control().read_state()
         item = lookup.find(self._kind, before, request.match_info["id"])
         request_id, key = self._context.request_id(request), self._context.new_id()

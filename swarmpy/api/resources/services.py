@@ -8,6 +8,7 @@ from swarmpy.api import filters, lookup, name_generator, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.resources.local_networks import explain_local_networks
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 
@@ -68,7 +69,8 @@ class ServicesApi:
             auth=body.registry_auth(request),
             fallback_name=name_generator.generate(self._context.entropy),
         )
-        result = await self._context.submit(command)
+        async with explain_local_networks(self._context):
+            result = await self._context.submit(command)
         payload: render.Json = {"ID": result.id}
         if result.warnings:
             payload["Warnings"] = list(result.warnings)
@@ -94,7 +96,8 @@ class ServicesApi:
             auth_from=auth_from,
             rollback="previous" if rollback == "previous" else "",
         )
-        result = await self._context.submit(command)
+        async with explain_local_networks(self._context):
+            result = await self._context.submit(command)
         return render.json_response({"Warnings": list(result.warnings) or None})
 
     async def remove(self, request: web.Request) -> web.Response:
@@ -110,7 +113,7 @@ class ServicesApi:
         """Return the spec as compact JSON. Types are checked here so that malformed specs never reach the
         leader.
         """
-        text = compact_json(normalize_keys(ServiceSpec, await body.read_object(request)))
+        text = compact_json(normalize_keys(ServiceSpec, await body.read_required_object(request)))
         with plain_errors():
             service_view(text)
         return text

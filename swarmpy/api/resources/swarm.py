@@ -83,7 +83,7 @@ class SwarmApi:
 
     async def init(self, request: web.Request) -> web.Response:
         """POST /swarm/init. Returns the node ID as a JSON string."""
-        params = body.convert(_InitBody, normalize_keys(_InitBody, await body.read_object(request)))
+        params = body.convert(_InitBody, normalize_keys(_InitBody, await body.read_required_object(request)))
         _address("ListenAddr", params.listen_addr)
         text = compact_json(normalize_keys(SwarmSpec, params.spec))
         with plain_errors():
@@ -109,7 +109,7 @@ class SwarmApi:
 
     async def join(self, request: web.Request) -> web.Response:
         """POST /swarm/join."""
-        params = body.convert(_JoinBody, normalize_keys(_JoinBody, await body.read_object(request)))
+        params = body.convert(_JoinBody, normalize_keys(_JoinBody, await body.read_required_object(request)))
         _address("ListenAddr", params.listen_addr)
         if not params.remote_addrs:
             raise HttpError(400, "at least 1 RemoteAddr is required to join")

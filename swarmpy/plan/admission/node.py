@@ -153,9 +153,13 @@ def _check_demotion(state: ClusterState, node: Node, voters: Mapping[str, bool])
     # Managers that are already being demoted do not count: their demotion is applied first.
     remaining = [voters[other.id] for other in managers if other.id != node.id and other.id in voters]
     if node.id in voters and sum(remaining) < len(remaining) // 2 + 1:
+        reason = (
+            f"{sum(remaining)} of {len(remaining)} remaining managers are reachable"
+            if remaining
+            else "no other manager is a voting member; wait until one has joined, or promote another node"
+        )
         raise FailedPrecondition(
-            "can't remove member from the raft: this would result in a loss of quorum "
-            f"({sum(remaining)} of {len(remaining)} remaining managers are reachable)"
+            f"can't remove member from the raft: this would result in a loss of quorum ({reason})"
         )
 
 

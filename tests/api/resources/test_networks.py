@@ -280,7 +280,8 @@ async def test_scopes(rig: Rig) -> None:
     await create(rig)
     rig.engine.networks["web"] = local("web")
     assert (await rig.call("GET", "/networks/web"))[1]["Id"] == HEX
-    assert await error(rig, "GET", "/networks/web?scope=swarm") == (404, "network web not found")
+    status, message = await error(rig, "GET", "/networks/web?scope=swarm")
+    assert (status, message.startswith("network web not found"), "-d overlay" in message) == (404, True, True)
     assert (await rig.call("GET", "/networks/web?scope=local"))[0] == 200
     assert await error(rig, "GET", "/networks/back?scope=local") == (404, "network back not found")
     rig.engine.networks["back"] = local("back", "cd" * 32, **{NETWORK_LABEL: network_named(rig, "back").id})

@@ -256,7 +256,7 @@ def test_non_voting_manager_can_be_demoted() -> None:
     three = cluster_state(manager("m1"), manager("m2"), manager("m3"))
     after = apply_command(three, c.UpdateNode(node="m2", version=7, spec=DEMOTED), m1=True)
     assert node.desired_role(after.nodes["m2"]) is Role.WORKER
-    with pytest.raises(FailedPrecondition, match="loss of quorum"):
+    with pytest.raises(FailedPrecondition, match=r"loss of quorum \(no other manager is a voting"):
         apply_command(three, c.UpdateNode(node="m1", version=7, spec=DEMOTED), m1=True)
 
 
