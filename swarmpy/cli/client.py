@@ -124,7 +124,7 @@ class Client:
                 chunk = response.read1(65536)
             except (OSError, HTTPException) as error:
                 raise CommandError(
-                    f"lost the connection to the daemon at {self.host}: {error or type(error).__name__}"
+                    f"lost the connection to the daemon at {self.host}: {str(error) or type(error).__name__}"
                 ) from None
             if not chunk:
                 return
@@ -145,9 +145,9 @@ class Client:
             self._connection.close()
             raise DaemonUnreachableError(self.host) from None
         except PermissionError:
+            hint = "run the command as root (sudo)" if os.geteuid() else "check the socket's owner and mode"
             raise CommandError(
-                f"permission denied while connecting to the swarmpy daemon at {self.host}: "
-                "run the command as root (sudo)"
+                f"permission denied while connecting to the swarmpy daemon at {self.host}: {hint}"
             ) from None
         except TimeoutError:
             self._connection.close()
@@ -162,7 +162,7 @@ class Client:
                 return self._send_request(method, path, body, query, headers)
             raise CommandError(
                 f"lost the connection to the daemon at {self.host} during {method} {path}: "
-                f"{error or type(error).__name__}"
+                f"{str(error) or type(error).__name__}"
             ) from None
 
     def _read_body(self, response: HTTPResponse) -> bytes:
@@ -171,7 +171,7 @@ class Client:
         except (OSError, HTTPException) as error:
             self._connection.close()
             raise CommandError(
-                f"lost the connection to the daemon at {self.host}: {error or type(error).__name__}"
+                f"lost the connection to the daemon at {self.host}: {str(error) or type(error).__name__}"
             ) from None
 
 

@@ -12,6 +12,7 @@ import sys
 from importlib import import_module
 from typing import TextIO
 
+from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser import flags
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import (
@@ -22,6 +23,7 @@ from swarmpy.cli.parser.definitions import (
     FlagError,
     ParsedArgs,
 )
+from swarmpy.cli.parser.suggestions import suggest
 
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
@@ -39,8 +41,7 @@ def main(argv: list[str] | None = None) -> int:
             code = _dispatch(_require_utf8(list(sys.argv[1:] if argv is None else argv)))
             sys.stdout.flush()
         except CommandError as error:
-            sys.stdout.flush()
-            sys.stderr.write(error.message + "\n")
+            warn(error.message)
             code = error.code
     except KeyboardInterrupt:
         code = EXIT_INTERRUPTED
@@ -51,7 +52,7 @@ def main(argv: list[str] | None = None) -> int:
     except OSError as error:
         _discard_stdout()
         context = error.filename or "I/O error (the operation may have succeeded)"
-        sys.stderr.write(f"swarmpy: {context}: {error.strerror or error}\n")
+        warn(f"swarmpy: {context}: {error.strerror or error}")
         code = 1
     return code
 
@@ -115,8 +116,9 @@ def _dispatch_command(argv: list[str], host: str) -> int:
     if name in commands.UNSUPPORTED_GROUPS:
         raise commands.unsupported_group_error(name)
     if name not in commands.GROUPS:
+        hint = suggest(name, [*commands.GROUPS, *commands.TOP_LEVEL, "help"])
         raise CommandError(
-            f"swarmpy: unknown command: swarmpy {name}\n\nRun 'swarmpy --help' for more information"
+            f"swarmpy: unknown command: swarmpy {name}{hint}\n\nRun 'swarmpy --help' for more information"
         )
     return _run_group(commands.load_group(name), rest, host)
 
@@ -130,13 +132,15 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
         return 0
     if argv[0].startswith("-"):
         raise CommandError(
-            f"unknown flag: {argv[0]}\n\nUsage:  {path} COMMAND\n\nRun '{path} --help' for more information",
+            f"unknown flag: {argv[0]}{suggest(argv[0], ['--help'])}\n\n"
+            f"Usage:  {path} COMMAND\n\nRun '{path} --help' for more information",
             EXIT_BAD_FLAG,
         )
     command = group.find(argv[0])
     if command is None:
+        hint = suggest(argv[0], [name for item in group.commands for name in (item.name, *item.aliases)])
         raise CommandError(
-            f"swarmpy: unknown command: {path} {argv[0]}\n\n"
+            f"swarmpy: unknown command: {path} {argv[0]}{hint}\n\n"
             f"Usage:  {path}\n\nRun '{path} --help' for more information"
         )
     return _run_command(command, f"{path} {command.name}", argv[1:], host)

@@ -7,6 +7,8 @@ import time
 from datetime import UTC, datetime
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB", "ZiB", "YiB")
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+"""C0 controls except the tab, DEL, C1 controls, Unicode line separators and bidirectional controls."""
 
 
 def parse_timestamp(text: str) -> float:
@@ -134,5 +136,18 @@ def format_timestamp(text: str) -> str:
 
 
 def escape_control(text: str) -> str:
-    """Escape control characters other than tabs, to prevent terminal escape injection."""
-    return "".join(item if item.isprintable() or item == "\t" else repr(item)[1:-1] for item in text)
+    """Escape control characters other than tabs, so that `text` is one line that cannot control a terminal.
+
+    Backslashes are kept, so escaping twice changes nothing.
+    """
+    return _CONTROL.sub(_escape_character, text)
+
+
+def escape_message(text: str) -> str:
+    """Escape control characters other than tabs and line feeds."""
+    return "\n".join(map(escape_control, text.split("\n")))
+
+
+def _escape_character(match: re.Match[str]) -> str:
+    code = ord(match[0])
+    return repr(match[0])[1:-1] if code < 0x20 else f"\\u{code:04x}"

@@ -1,4 +1,7 @@
-"""Output of list and inspect commands: tables, JSON and --format templates."""
+"""Output of list and inspect commands: tables, JSON and --format templates.
+
+Commands print through this module. Only `echo_verbatim` lets control characters reach the terminal.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from swarmpy.cli.format.human import escape_control, escape_message
 from swarmpy.cli.parser.definitions import CommandError
 
 PADDING = 3
@@ -14,22 +18,39 @@ MIN_COLUMN_WIDTH = 10
 
 
 def echo(text: str) -> None:
-    """Print a line to stdout."""
+    """Print a message to stdout, escaping control characters other than tabs and line feeds."""
+    echo_verbatim(escape_message(text))
+
+
+def echo_lines(lines: Iterable[str]) -> None:
+    """Print a report to stdout. Line feeds are escaped too, so that a value cannot pose as another line."""
+    for line in lines:
+        echo_verbatim(escape_control(line))
+
+
+def echo_verbatim(text: str) -> None:
+    """Print JSON or the output of a --format template to stdout, unchanged."""
     sys.stdout.write(text + "\n")
 
 
 def warn(text: str) -> None:
-    """Print a line to stderr."""
+    """Print a message to stderr, escaped as by `echo`."""
     sys.stdout.flush()
-    sys.stderr.write(text + "\n")
+    sys.stderr.write(escape_message(text) + "\n")
     sys.stderr.flush()
 
 
 def align_columns(
     rows: Iterable[list[str]], *, min_width: int = MIN_COLUMN_WIDTH, padding: int = PADDING
 ) -> list[str]:
-    """Align rows of cells into lines. The last cell of a row is not padded."""
-    table = list(rows)
+    """Escape cells and align them into lines. The last cell of a row is not padded."""
+    table = [[escape_control(cell).replace("\t", "\\t") for cell in row] for row in rows]
+    return _pad_cells(table, min_width, padding)
+
+
+def _pad_cells(
+    table: list[list[str]], min_width: int = MIN_COLUMN_WIDTH, padding: int = PADDING
+) -> list[str]:
     widths: list[int] = []
     for row in table:
         for index, cell in enumerate(row[:-1]):
@@ -75,7 +96,7 @@ def print_list(
             text = go_json(row)
             for char in "<>&":
                 text = text.replace(char, f"\\u{ord(char):04x}")
-            echo(text)
+            echo_verbatim(text)
         return
     table = format_.startswith("table ")
     text = format_[len("table ") :] if table else format_
@@ -83,11 +104,11 @@ def print_list(
     rendered = [template.render(row, strict=True) for row in rows]
     if not table:
         for line in rendered:
-            echo(line)
+            echo_verbatim(line)
         return
     header = template.render(headers, strict=True, header=True)
-    for line in align_columns([row_text.split("\t") for row_text in [header, *rendered]]):
-        echo(line)
+    for line in _pad_cells([row_text.split("\t") for row_text in [header, *rendered]]):
+        echo_verbatim(line)
 
 
 def print_inspect(
@@ -109,16 +130,16 @@ def print_inspect(
             failures.append(error.message)
     if pretty is not None:
         for item in objects:
-            sys.stdout.write(pretty(item))
+            sys.stdout.write(escape_message(pretty(item)))
     elif format_ in ("", "json"):
         layout: dict[str, Any] = {"indent": 4} if not format_ else {"separators": (",", ":")}
-        echo(json.dumps(objects, ensure_ascii=False, **layout))
+        echo_verbatim(json.dumps(objects, ensure_ascii=False, **layout))
     else:
         from swarmpy.cli.format.template import Template
 
         template = Template(format_)
         for item in objects:
-            echo(template.render(item))
+            echo_verbatim(template.render(item))
     for failure in failures:
         warn(failure)
     return 1 if failures else 0

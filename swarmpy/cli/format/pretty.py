@@ -5,7 +5,14 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from swarmpy.cli.format.human import capitalize, format_bytes, format_timestamp, go_duration, time_ago
+from swarmpy.cli.format.human import (
+    capitalize,
+    escape_control,
+    format_bytes,
+    format_timestamp,
+    go_duration,
+    time_ago,
+)
 from swarmpy.gotemplate.values import go_text
 
 Lines = list[str]
@@ -15,6 +22,10 @@ def _get(value: Any, path: str) -> Any:
     for name in path.split("."):
         value = (value or {}).get(name)
     return value
+
+
+def _join(lines: Lines) -> str:
+    return "\n".join(map(escape_control, lines))
 
 
 def _label_lines(labels: dict[str, str] | None, prefix: str) -> Lines:
@@ -45,7 +56,7 @@ def format_service(service: dict[str, Any], networks: list[str]) -> str:
     ):
         lines += part
     check = _get(spec, "TaskTemplate.ContainerSpec.Healthcheck")
-    return "\n".join(lines) + _format_healthcheck(check) + "\n"
+    return _join(lines) + _format_healthcheck(check) + "\n"
 
 
 def _mode_lines(spec: dict[str, Any]) -> Lines:
@@ -227,7 +238,7 @@ def _format_healthcheck(check: dict[str, Any] | None) -> str:
     if check.get("Test"):
         lines += ["  Tests:", *(f"\t Test = {item}" for item in check["Test"])]
         lines[-1] += " "
-    return "\n" + "\n".join(lines) + "\n"
+    return "\n" + _join(lines) + "\n"
 
 
 # ------------------------------------------------------------ nodes
@@ -258,7 +269,7 @@ def format_node(node: dict[str, Any]) -> str:
         + _description_lines(description)
         + _tls_lines(description.get("TLSInfo"))
     )
-    return "\n".join(lines) + "\n"
+    return _join(lines) + "\n"
 
 
 def _manager_lines(status: dict[str, Any] | None) -> Lines:
@@ -299,7 +310,7 @@ def _description_lines(description: dict[str, Any]) -> Lines:
 def _tls_lines(info: dict[str, Any] | None) -> Lines:
     if not info or not any(info.values()):
         return []
-    lines = ["TLS Info:", " TrustRoot:", str(info.get("TrustRoot", ""))]
+    lines = ["TLS Info:", " TrustRoot:", *str(info.get("TrustRoot", "")).split("\n")]
     for heading, key in (
         ("Issuer Subject", "CertIssuerSubject"),
         ("Issuer Public Key", "CertIssuerPublicKey"),

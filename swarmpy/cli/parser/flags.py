@@ -11,6 +11,7 @@ argparse cannot express this syntax: it rejects values that start with a dash (`
 from __future__ import annotations
 
 from swarmpy.cli.parser.definitions import ArgumentCountError, Command, Flag, FlagError, ParsedArgs
+from swarmpy.cli.parser.suggestions import suggest
 
 
 def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
@@ -35,7 +36,7 @@ def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
         if arg.startswith("--"):
             _parse_long(arg, rest, long, parsed)
         elif arg.startswith("-") and arg != "-":
-            _parse_short(arg, rest, short, parsed)
+            _parse_short(arg, rest, short, long, parsed)
         else:
             parsed.args.append(arg)
             if command.options_first:
@@ -56,7 +57,7 @@ def _parse_long(arg: str, rest: list[str], long: dict[str, Flag], parsed: Parsed
             return
         if not name or name.startswith("-"):
             raise FlagError(f"bad flag syntax: {arg}")
-        raise FlagError(f"unknown flag: --{name}")
+        raise FlagError(f"unknown flag: --{name}{_suggest_flag(name, long)}")
     if equals:
         _set_value(flag, value, parsed)
     elif flag.kind.is_bool:
@@ -67,7 +68,9 @@ def _parse_long(arg: str, rest: list[str], long: dict[str, Flag], parsed: Parsed
         raise FlagError(f"flag needs an argument: --{name}")
 
 
-def _parse_short(arg: str, rest: list[str], short: dict[str, Flag], parsed: ParsedArgs) -> None:
+def _parse_short(
+    arg: str, rest: list[str], short: dict[str, Flag], long: dict[str, Flag], parsed: ParsedArgs
+) -> None:
     letters = arg[1:]
     while letters:
         letter, letters = letters[0], letters[1:]
@@ -76,7 +79,9 @@ def _parse_short(arg: str, rest: list[str], short: dict[str, Flag], parsed: Pars
             if letter == "h":
                 parsed.values["help"] = True
                 return
-            raise FlagError(f"unknown shorthand flag: {letter!r} in -{letter}{letters}")
+            name = arg[1:].partition("=")[0]
+            hint = _suggest_flag(name, long) if name in long else ""  # a long flag with one dash
+            raise FlagError(f"unknown shorthand flag: {letter!r} in -{letter}{letters}{hint}")
         if letters.startswith("="):
             _set_value(flag, letters[1:], parsed)
             return
@@ -90,6 +95,10 @@ def _parse_short(arg: str, rest: list[str], short: dict[str, Flag], parsed: Pars
         else:
             raise FlagError(f"flag needs an argument: {letter!r} in {arg}")
         return
+
+
+def _suggest_flag(name: str, long: dict[str, Flag]) -> str:
+    return suggest(name, ["--help", *(f"--{flag.name}" for flag in long.values() if not flag.unsupported)])
 
 
 def _set_value(flag: Flag, text: str, parsed: ParsedArgs) -> None:

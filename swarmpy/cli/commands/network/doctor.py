@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.format.output import echo
+from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 
@@ -21,10 +21,9 @@ def doctor(parsed: ParsedArgs) -> int:
     if parsed.get_str("format") == "json":
         from swarmpy.gotemplate.values import go_json
 
-        echo(go_json(response))
+        echo_verbatim(go_json(response))
     else:
-        for line in format_report(response):
-            echo(line)
+        echo_lines(format_report(response))
     return 0 if response.get("healthy") else 1
 
 

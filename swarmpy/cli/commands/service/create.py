@@ -158,8 +158,11 @@ def _read_env_file(path: str) -> Iterable[str]:
     try:
         with open(path, encoding="utf-8-sig") as file:
             lines = file.read().split("\n")
-    except UnicodeDecodeError:
-        raise CommandError(f"env file {path} contains invalid utf8 bytes") from None
+    except UnicodeDecodeError as error:
+        number = error.object.count(b"\n", 0, error.start) + 1
+        raise CommandError(
+            f"invalid env file ({path}): invalid utf8 bytes at line {number}; save the file as UTF-8"
+        ) from None
     except OSError as error:
         raise CommandError(f"open {path}: {(error.strerror or str(error)).lower()}") from None
     result = []

@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import unquote_plus
 
 from swarmpy.cli.client import ApiError, Client, path_segment
-from swarmpy.cli.format.human import short_id
+from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.tasks import NameResolver
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.model.durations import NANOSECONDS, parse_duration
@@ -185,7 +185,7 @@ class _LogFormatter:
         if not self._parsed.get_bool("no-task-ids"):
             name += f".{task if self._parsed.get_bool('no-trunc') else short_id(task)}"
         padding = " " * max(0, self._slot_width - len(str(slot)))
-        return f"{name}@{self._names.node(node)}{padding}"
+        return escape_control(f"{name}@{self._names.node(node)}{padding}")
 
 
 def _parse_details(text: str) -> dict[str, str]:

@@ -17,7 +17,7 @@ from typing import Any, TextIO
 
 from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
-from swarmpy.cli.format.human import escape_control, short_id
+from swarmpy.cli.format.human import escape_control, escape_message, short_id
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 
@@ -109,7 +109,7 @@ class ProgressWriter:
 
     def print_line(self, text: str) -> None:
         """Print a line below the progress lines."""
-        self._stream.write(text + "\n")
+        self._stream.write(escape_message(text) + "\n")
         self._stream.flush()
 
 

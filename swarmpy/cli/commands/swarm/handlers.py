@@ -79,12 +79,6 @@ def init(parsed: ParsedArgs) -> int:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
         return _report_interrupted("create the cluster")
-    except CommandError as error:
-        if "could not choose an IP address to advertise" in error.message or (
-            "could not find the system's IP address" in error.message
-        ):
-            raise CommandError(f"{error.message} - specify one with --advertise-addr", error.code) from None
-        raise
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")

@@ -10,7 +10,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import capitalize, human_duration
-from swarmpy.cli.format.output import align_columns, echo
+from swarmpy.cli.format.output import align_columns, echo, echo_lines, echo_verbatim
 from swarmpy.cli.format.task_logs import last_log_lines
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.gotemplate.values import go_json
@@ -21,10 +21,9 @@ def explain(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     response = client.get("/swarmpy/v1/explain", ref=parsed.args[0])
     if parsed.get_bool("json"):
-        echo(go_json(response))
+        echo_verbatim(go_json(response))
         return 0
-    for line in format_explanation(response):
-        echo(line)
+    echo_lines(format_explanation(response))
     if log_lines := last_log_lines(client.host, response.get("log_task", "")):
         echo("\n".join(["", *log_lines]))
     return 0

@@ -6,7 +6,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import go_duration
-from swarmpy.cli.format.output import echo
+from swarmpy.cli.format.output import echo, echo_verbatim
 from swarmpy.cli.parser.definitions import ParsedArgs
 
 
@@ -19,7 +19,7 @@ def info(parsed: ParsedArgs) -> int:
         from swarmpy.cli.format.template import Template
         from swarmpy.gotemplate.values import go_json
 
-        echo(go_json(data) if format_ == "json" else Template(format_).render(data))
+        echo_verbatim(go_json(data) if format_ == "json" else Template(format_).render(data))
         return 0
     for line in [*_swarm_lines(data.get("Swarm") or {}), *(data.get("Warnings") or [])]:
         echo(line)

@@ -1,0 +1,27 @@
+"""Suggestions for mistyped commands, flags and choices."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+MIN_SIMILARITY = 0.7
+"""The lowest difflib ratio that counts as a typo. Two swapped letters in a four-letter word score 0.75."""
+MAX_SUGGESTIONS = 3
+
+
+def suggest(word: str, known: Iterable[str]) -> str:
+    """Return a paragraph to append to an error about `word`, or "" if nothing in `known` is like it.
+
+    Names that `word` abbreviates come first, then the most similar name. Case and leading dashes are ignored.
+    """
+    from difflib import get_close_matches
+
+    typed = word.lstrip("-").lower()
+    names = {name.lstrip("-"): name for name in known}
+    longer = sorted(name for name in names if len(typed) > 1 and name.startswith(typed))
+    if typed in names or not 0 < len(longer) <= MAX_SUGGESTIONS:
+        matches = get_close_matches(typed, list(names), 1, MIN_SIMILARITY)
+    else:
+        matches = longer
+    quoted = " or ".join(f"'{names[match]}'" for match in matches)
+    return f"\n\nDid you mean {quoted}?" if quoted else ""
