@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import errno
 import grp
@@ -35,7 +36,7 @@ from swarmpy.adapters.linux.path_probes import KernelPathProber
 from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
-from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts
+from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.prober import UdpProber
@@ -44,6 +45,7 @@ from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.listener import bind
 from swarmpy.api.server import ApiServer, engine_path
+from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
@@ -112,6 +114,10 @@ class SystemDependencies:
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""
         return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url))
+
+    def wipe_mounts(self) -> None:
+        """Empty the tmpfs under /run."""
+        remove_all_mounts()
 
     def interfaces(self) -> Sequence[Interface]:
         """List the host's addresses using netlink."""
@@ -219,7 +225,7 @@ def handle_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, An
     """
     error = context.get("exception")
     if isinstance(error, ConnectionError) or "SSL protocol" in str(context.get("message")):
-        logger.info("connection lost: error=%s", error or context.get("message"))
+        logger.info("connection lost: error=%s", str(error or "") or context.get("message"))
     else:
         loop.default_exception_handler(context)
 
@@ -247,6 +253,7 @@ async def serve(
     node = Node(deps)
     api = ApiServer(node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir)
     try:
+        socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         await api.start(str(socket), group=_group_id(group))
     except OSError as error:
         print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be redirected
@@ -296,6 +303,22 @@ def _command_output(*command: str) -> list[str]:
     return []
 
 
+class EscapingFormatter(logging.Formatter):
+    """Escapes control characters in log messages, which quote text from users and other nodes."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  overrides logging's method
+        """Format the record as one line. A traceback is appended later, with its line breaks."""
+        return escape_control(super().formatMessage(record))
+
+
+def _engine_url(text: str) -> str:
+    try:
+        engine_path(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
+
+
 def parser() -> DockerStyleParser:
     """Build the option parser of `swarmpy daemon`."""
     options = DockerStyleParser(prog="swarmpy daemon", description="Run the node daemon in the foreground")
@@ -308,7 +331,9 @@ def parser() -> DockerStyleParser:
     options.add_argument(
         "--group", default="", help="Group whose members may use the API socket (root-equivalent access)"
     )
-    options.add_argument("--engine", default=ENGINE, help="Docker Engine address (default %(default)s)")
+    options.add_argument(
+        "--engine", default=ENGINE, type=_engine_url, help="Docker Engine address (default %(default)s)"
+    )
     options.add_argument(
         "--balancer", default="auto", choices=tuple(BALANCERS),
         help="Service load balancer; auto uses nftables and falls back to IPVS (default %(default)s)",
@@ -325,11 +350,9 @@ def parser() -> DockerStyleParser:
 def main(argv: list[str] | None = None) -> int:
     """Run `swarmpy daemon`."""
     options = parser().parse_args(argv)
-    logging.basicConfig(
-        level=options.log_level.upper(),
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-        stream=sys.stderr,
-    )
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(EscapingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+    logging.basicConfig(level=options.log_level.upper(), handlers=[handler])
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
     if os.geteuid() != 0:
         logger.error("the daemon must run as root: it manages the Docker Engine and the node's network")
@@ -342,7 +365,11 @@ def main(argv: list[str] | None = None) -> int:
             " and ".join(missing),
         )
         return 1
-    options.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    try:
+        options.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        logger.error("cannot create the state directory, check --state-dir: error=%s", error)
+        return 1
     priority.set_niceness(NICENESS)
     descriptors.raise_nofile_limit()
     try:

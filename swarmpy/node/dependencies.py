@@ -62,6 +62,9 @@ class NodeDependencies(Protocol):
     def make_mounts(self, node_id: str) -> TaskMounts:
         """Create the manager of the tmpfs directories for tasks' secrets, configs and API sockets."""
 
+    def wipe_mounts(self) -> None:
+        """Remove the tmpfs directories of all tasks, for a node that no longer knows its own ID."""
+
     def interfaces(self) -> Sequence[Interface]:
         """List the host's global unicast addresses, including those of the Engine's bridges."""
 

@@ -219,6 +219,7 @@ class Node:
                     raise Unavailable(LEAVE_WITH_RAFT_LOG.format(why=self._error))
                 if self._error:
                     await remove_leftovers(self._deps.engine, self._deps.network)
+                    self._deps.wipe_mounts()
                 self._wipe_state()
                 return
             if member.is_manager and not force:

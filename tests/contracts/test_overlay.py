@@ -796,7 +796,7 @@ def test_missing_privileges_are_reported(tmp_path: Path) -> None:
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout.startswith(
-        "cannot probe the kernel's overlay support: Operation not permitted; run the daemon as root"
+        "cannot probe the kernel's overlay support: Operation not permitted; the daemon needs CAP_NET_ADMIN"
     )
 
 

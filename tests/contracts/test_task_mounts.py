@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.linux.task_mounts import TmpfsMounts
+from swarmpy.adapters.linux.task_mounts import TmpfsMounts, remove_all_mounts
 from swarmpy.plan.agent.tasks.mounts import Mounts, TaskFile
 from swarmpy.sim.fakes.mounts import SimMounts
 
@@ -59,6 +59,18 @@ async def test_files_have_their_owner_and_mode_and_a_later_daemon_removes_them(d
     assert path.exists()
     await later.retain(set())
     assert os.listdir(path.parents[2]) == []
+
+
+@pytest.mark.root
+async def test_files_and_sockets_are_removed_without_the_node_id(daemon):
+    first = daemon()
+    root = Path((await first.prepare("t1", Mounts(FILES.files, api="cluster"))).files[0]).parents[2]
+    first.close()
+    second = daemon()
+    await second.restore()
+    second.close()
+    remove_all_mounts(root)
+    assert os.listdir(root) == []
 
 
 @pytest.mark.root

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import errno
 import os
 import threading
 from collections.abc import Callable, Generator
@@ -25,6 +26,15 @@ from swarmpy.ports import NetworkError
 
 T = TypeVar("T")
 
+PRIVILEGES_HINT = (
+    "the daemon needs CAP_NET_ADMIN and CAP_SYS_ADMIN: check that its unit, its container or a security "
+    "module does not withhold them"
+)
+_HINTS: dict[int | None, str] = {
+    errno.EPERM: PRIVILEGES_HINT,
+    errno.EACCES: PRIVILEGES_HINT,
+    errno.ENOSPC: "raise the namespace limit (sysctl user.max_net_namespaces)",
+}
 NETNS_DIR = "/run/netns"
 PROCESS_NETNS = "/proc/self/ns/net"
 """The process's own namespace: that of its main thread."""
@@ -106,9 +116,10 @@ def _enter(path: str) -> None:
     try:
         _libc_call("setns", fd, _CLONE_NEWNET)
     except OSError as error:
-        raise NetworkError(
-            f"cannot enter network namespace {path}: {error.strerror}; root is required"
-        ) from None
+        reason = _describe(error)
+        if error.errno == errno.EINVAL:
+            reason += "; it is no longer a mounted network namespace"
+        raise NetworkError(f"cannot enter network namespace {path}: {reason}") from None
     finally:
         os.close(fd)
 
@@ -117,7 +128,12 @@ def _unshare() -> None:
     try:
         _libc_call("unshare", _CLONE_NEWNET)
     except OSError as error:
-        raise NetworkError(f"cannot create a network namespace: {error.strerror}; root is required") from None
+        raise NetworkError(f"cannot create a network namespace: {_describe(error)}") from None
+
+
+def _describe(error: OSError) -> str:
+    hint = _HINTS.get(error.errno)
+    return f"{error.strerror}; {hint}" if hint else str(error.strerror)
 
 
 # ---------------------------------------------------------------- named namespaces

@@ -124,9 +124,24 @@ class TmpfsMounts:
             server.close()
         for access in (CLUSTER, READ_ONLY):
             for path in self._socket_paths(task_id, access):
-                while _libc.umount2(bytes(path), _DETACH) == 0:
-                    pass
-                path.unlink(missing_ok=True)
+                _remove_socket(path)
+
+
+def remove_all_mounts(root: Path = ROOT) -> None:
+    """Unmount and delete the files of all tasks, under any node ID. Failures are logged."""
+    for directory in list(root.glob("*")):
+        try:
+            for path in list(directory.glob("*/*.sock")):
+                _remove_socket(path)
+            shutil.rmtree(directory)
+        except OSError as error:
+            logger.warning("cannot remove tasks' secrets: directory=%s error=%s", directory, error)
+
+
+def _remove_socket(path: Path) -> None:
+    while _libc.umount2(bytes(path), _DETACH) == 0:
+        pass
+    path.unlink(missing_ok=True)
 
 
 def _bind(listener: socket.socket, path: Path, owner_stat: os.stat_result | None) -> None:

@@ -50,7 +50,7 @@ def run(commands: str) -> str:
         _check_socket()
         context = library.nft_ctx_new(0)
         if not context:
-            raise NetworkError("cannot access nftables: root and a kernel with nf_tables are required")
+            raise NetworkError("cannot access nftables: libnftables could not create a context")
         library.nft_ctx_buffer_output(context)
         library.nft_ctx_buffer_error(context)
         status = library.nft_run_cmd_from_buffer(context, commands.encode())

@@ -6,10 +6,10 @@ import errno
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
+from swarmpy.adapters.linux.netns import PRIVILEGES_HINT
 from swarmpy.adapters.overlay import naming
 from swarmpy.ports import Link, NetworkError
 
-PRIVILEGES_HINT = "run the daemon as root, or with CAP_NET_ADMIN and CAP_SYS_ADMIN"
 DEFAULT_HINTS = {
     errno.EPERM: PRIVILEGES_HINT,
     errno.EACCES: PRIVILEGES_HINT,

@@ -65,7 +65,7 @@ def dial_error(address: str, error: BaseException, timeout: float) -> TransportE
             return TransportError(message)
     if isinstance(error, aiohttp.ServerDisconnectedError):
         return TransportError(f"{address} closed the connection before responding")
-    return TransportError(f"the connection to {address} failed: {error or type(error).__name__}")
+    return TransportError(f"the connection to {address} failed: {str(error) or type(error).__name__}")
 
 
 def listen_error(listen: str, error: OSError) -> TransportError:

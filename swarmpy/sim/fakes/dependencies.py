@@ -84,6 +84,10 @@ class SimDependencies:
         mounts = self._machine.program_state["mounts"] = SimMounts()
         return mounts
 
+    def wipe_mounts(self) -> None:
+        """Drop the in-memory mounts."""
+        self._machine.program_state["mounts"] = SimMounts()
+
     def interfaces(self) -> Sequence[Interface]:
         """Return the primary interface only."""
         return [Interface("eth0", self._machine.host)]
