@@ -16,7 +16,7 @@ from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
-from swarmpy.plan.orchestrator import update
+from swarmpy.plan.orchestrator import moves, stop_first, update
 from swarmpy.plan.orchestrator.modes import global_
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress
@@ -269,6 +269,15 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
     waits: list[str] = []
     until = 0
     broken = replacement_reason(cluster_state, task)
+    service = cluster_state.services.get(task.service_id)
+    if service is not None and moves.is_displaced(cluster_state, task):
+        if (replacement := slot.live[-1]).id == task.id:
+            return [f"will be moved in its turn: {broken}"], 0
+        return [f"will stop once its replacement runs: {broken}"], moves.deadline(service, replacement)
+    if stop_first.LABEL in task.labels and state < TaskState.RUNNING:
+        waits.append(
+            f"stop-first, because it did not fit beside the old task: {task.labels[stop_first.LABEL]}"
+        )
     if broken and state >= TaskState.ASSIGNED:
         return [f"will be replaced: {broken}"], 0
     if state < TaskState.ASSIGNED:
@@ -284,7 +293,6 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
                 f"waiting for {names} to stop (at most {stop_timeout(cluster_state, stopping) / SECOND:g} s)"
             )
     hostname = node.hostname if node else task.node_id
-    service = cluster_state.services.get(task.service_id)
     waits += _agent_waits(task, hostname, service.view.labels if service else {})
     return waits, until
 

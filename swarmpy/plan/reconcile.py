@@ -17,7 +17,7 @@ from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.cache import PlannerCache, ServiceCache
 from swarmpy.plan.network import key_rotation
-from swarmpy.plan.orchestrator import enforcer, promotion, reaper, restart, update
+from swarmpy.plan.orchestrator import drainer, enforcer, promotion, reaper, restart, stop_first, update
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
@@ -88,6 +88,10 @@ class Step:
     """Selects the services for a service or slot step."""
     candidates: Callable[[SlotIndex], set[SlotKey]] | None = None
     """Restricts a slot step to a subset of the slots."""
+    volatile: Callable[[ServiceCache], bool] | None = None
+    """Selects the services that a service step revisits in every plan, because it reads more of the state for
+    them than the cache tracks.
+    """
     services: BatchAllocatorFunc | None = None
     node: NodePlanFunc | None = None
     nodes: BatchAllocatorFunc | None = None
@@ -148,6 +152,32 @@ def _rolling_update(now: int, state: ClusterState, cached: ServiceCache, limit: 
     return update.reconcile_update(now, state, cached.service, cached.slot_index, limit)
 
 
+def _finish_moves(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return (
+        drainer.finish_moves(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
+    )
+
+
+def _start_moves(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
+    if cached.service is None:
+        return EMPTY_PLAN
+    return drainer.start_moves(now, state, cached.service, cached.slot_index, limit)
+
+
+def _stop_first(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return (
+        stop_first.fall_back(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
+    )
+
+
+def _has_unplaced_update(cached: ServiceCache) -> bool:
+    return bool(stop_first.unplaced_slots(cached.service, cached.slot_index))
+
+
+def _is_changing(cached: ServiceCache) -> bool:
+    return _is_rolling(cached) and bool(cached.slot_index.changing)
+
+
 def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey) -> Plan:
     slot = cached.slot_index.slots.get(slot_key)
     return reaper.reap_slot(now, state, cached.service, slot) if slot is not None else EMPTY_PLAN
@@ -170,7 +200,11 @@ STEPS = (
         service=_scale, applies_to=_scalable(rolling=False)
     ),  # restarts determine which slots of a job have finished
     Step(cluster=holds.plan),
+    Step(service=_finish_moves, applies_to=_is_changing),
+    Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
     Step(service=_rolling_update, applies_to=_is_rolling),
+    Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),
+    Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # the update may have ended an attempt
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
@@ -343,6 +377,7 @@ class _StepRunner:
 
     def _run_services(self) -> PlanSteps:
         changes: list[Change] = []
+        revisit: list[str] = []
         queue = self.cache.queues[self.number]
         for count, (service_id, slot_keys) in enumerate(queue):
             if count % YIELD_EVERY == YIELD_EVERY - 1:
@@ -355,11 +390,15 @@ class _StepRunner:
                 result = self.step.service(self.now, self.state, cached, self.limit + 1 - len(changes))
                 self.cache.timers.set(service_id, (self.number, 0), result.wake_at)
                 changes += result.changes
+                if self.step.volatile is not None and self.step.volatile(cached):
+                    revisit.append(service_id)
             elif self.step.slot is not None:
                 remaining = yield from self._run_slots(service_id, cached, self.step.slot, slot_keys, changes)
             if len(changes) > self.limit:
                 queue.put(service_id, remaining)
                 break
+        for service_id in revisit:
+            queue.put(service_id)
         return Plan(tuple(changes))
 
     def _run_slots(

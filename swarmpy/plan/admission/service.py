@@ -24,7 +24,7 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
-from swarmpy.plan.admission import validate
+from swarmpy.plan.admission import placement, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
@@ -41,6 +41,7 @@ AdmissionResult = tuple[list[Change], Result]
 def create(now: int, state: ClusterState, command: CreateService) -> AdmissionResult:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     text, spec = _validate(state, normalise(parse_spec(command.spec), command.fallback_name))
+    placement.check_satisfiable(None, spec)
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
         raise AlreadyExists(f"name conflicts with an existing object: service {spec.name} already exists")
@@ -82,6 +83,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
             state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
         )
         _check_mesh(state, rolled_back.view)
+        placement.check_satisfiable(service, rolled_back.view)
         rolled_back = replace(
             rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
         )
@@ -90,6 +92,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         )
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
+    placement.check_satisfiable(service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         previous = (service.spec, service.spec_version, service.auth)

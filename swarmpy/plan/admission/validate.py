@@ -33,6 +33,7 @@ from swarmpy.plan import template
 from swarmpy.plan.admission import runnable
 from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network import draining
+from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import affinity
 
@@ -364,6 +365,12 @@ def _check_duration_labels(labels: Mapping[str, str]) -> None:
         raise InvalidArgument(
             f"invalid label {readiness.LABEL}={text}: must be a duration from 0s (do not wait) to "
             f"{readiness.MAX_WAIT / 3600:.0f}h, such as 30s or 1m30s"
+        )
+    text = labels.get(moves.TIMEOUT_LABEL)
+    if text is not None and moves.parse_timeout(text) is None:
+        raise InvalidArgument(
+            f"invalid label {moves.TIMEOUT_LABEL}={text}: must be a duration from 0s (stop all tasks at "
+            "once) to 24h, such as 90s or 10m"
         )
 
 

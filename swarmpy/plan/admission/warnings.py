@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
+from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.scheduler import constraints
@@ -37,6 +38,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 
 CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
+    placement_warnings,
     volume_warnings,
     host_conflicts.service_warnings,
 )

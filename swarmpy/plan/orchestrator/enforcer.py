@@ -1,8 +1,8 @@
 """Constraint enforcer: evicts tasks from nodes whose labels, role or resources no longer fit them.
 
-An evicted task is marked here and replaced by `restart`. It keeps its addresses, ports and reservations until
-it has stopped, and then becomes rejected. Changed service constraints are handled by the rolling update
-instead, and global services by their mode.
+An evicted task is marked here and replaced by `drainer`, or by `restart` if it is not running. It keeps its
+addresses, ports and reservations until it has stopped, and then becomes rejected. Changed service constraints
+are handled by the rolling update instead, and global services by their mode.
 """
 
 from __future__ import annotations

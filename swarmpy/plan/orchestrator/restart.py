@@ -1,10 +1,14 @@
-"""Restart supervisor: replaces tasks that have terminated or whose node is down or drained."""
+"""Restart supervisor: replaces tasks that have terminated or whose node is down or drained.
+
+Running tasks that can be moved gracefully are left to `drainer`.
+"""
 
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.nodes import is_active, is_usable
+from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible
 from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart
@@ -17,7 +21,12 @@ from swarmpy.state.snapshot import ClusterState
 def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
     """Shut down the slot's broken tasks, and create a replacement if no live task remains."""
     live = slot.live
-    broken = [(task, reason) for task in live if (reason := replacement_reason(state, task))]
+    displaced = [task for task in live if moves.is_displaced(state, task)]
+    broken = [
+        (task, reason)
+        for task in live
+        if task not in displaced and (reason := replacement_reason(state, task))
+    ]
     delays = [task.not_before for task, _ in broken if _failed_during_delay(now, task)]
     if delays:
         return Plan(wake_at=max(delays))
@@ -31,7 +40,8 @@ def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
         Put(retire(task, now), f"task {task.name} shut down: {cause}") for task, cause in to_retire
     ]
     # As in `occupants`, the slot's last task decides.
-    if all_broken and not frozen and may_restart(slot, last_task(slot)):
+    move_failed = len(broken) + len(displaced) == len(live) and moves.is_unfinished_move(broken[-1][0])
+    if (all_broken or move_failed) and not frozen and may_restart(slot, last_task(slot)):
         changes.append(_create_replacement(now, state, service, slot, *broken[-1]))
     return Plan(tuple(changes))
 
@@ -70,7 +80,9 @@ def _create_replacement(
     now: int, state: ClusterState, service: Service, slot: Slot, old: Task, reason: str
 ) -> Put:
     delay = restart_delay(state.nodes.get(old.node_id), old)
-    must_wait = delay or not all(is_stopped(state, task) for task in (*slot.tasks, *slot.removing))
+    displaced = next((task for task in slot.live if moves.is_displaced(state, task)), None)
+    others = (task for task in (*slot.tasks, *slot.removing) if task is not displaced)
+    must_wait = delay or not all(is_stopped(state, task) for task in others)
     task = new_task(
         now,
         state,
@@ -81,6 +93,8 @@ def _create_replacement(
         replaces=old.id,
         not_before=now + delay if delay else 0,
     )
+    if moves.is_unfinished_move(old):
+        task = moves.as_replacement(service, task, displaced, int(old.labels[moves.STARTED_LABEL]))
     return Put(task, f"replaces task {old.name}: {reason}")
 
 

@@ -8,6 +8,7 @@ from typing import TypeVar
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.moves import is_unfinished_move
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, build_slot
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
@@ -49,6 +50,7 @@ class SlotIndex:
         "_locations",
         "_usable_nodes",
         "broken",
+        "changing",
         "dirty",
         "failed",
         "filled",
@@ -71,6 +73,8 @@ class SlotIndex:
         """Slots that have task history but no occupant."""
         self.broken: set[SlotKey] = set()
         """Slots with a live task that must be replaced."""
+        self.changing: set[SlotKey] = set()
+        """Slots with several live tasks, or with a move's replacement that is not running yet."""
         self.preparing: set[SlotKey] = set()
         """Slots with a task waiting for promotion (desired state READY)."""
         self.unwanted: set[SlotKey] = set()
@@ -123,7 +127,7 @@ class SlotIndex:
         """
         running = TaskState.RUNNING
         if not self.slots.keys().isdisjoint(added) or any(
-            task.desired is not running or task.status.state in TERMINAL or is_evicted(task)
+            task.desired is not running or task.status.state in TERMINAL or is_evicted(task) or task.labels
             for task in added.values()
         ):
             return False
@@ -167,11 +171,11 @@ class SlotIndex:
         filled, filled_up_to = self.filled, self._filled_up_to
         old = self.slots.get(slot_key)
         new: Slot | None = None
-        if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING:  # common case
+        if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING and not tasks[0].labels:  # common case
             [task] = tasks
             new = self.slots[slot_key] = Slot(slot_key, (task,))
             filled.add(slot_key)
-            for slot_keys in (self.vacant, self.preparing, self.unwanted):
+            for slot_keys in (self.vacant, self.changing, self.preparing, self.unwanted):
                 if slot_keys:
                     slot_keys.discard(slot_key)
             if self._is_broken(task):
@@ -185,11 +189,12 @@ class SlotIndex:
             set_membership(filled, slot_key, is_filled)
             set_membership(self.vacant, slot_key, bool(new.tasks) and not is_filled)
             set_membership(self.broken, slot_key, any(map(self._is_broken, live)))
+            set_membership(self.changing, slot_key, len(live) > 1 or any(map(is_unfinished_move, live)))
             set_membership(self.preparing, slot_key, any(task.desired == TaskState.READY for task in live))
             set_membership(self.unwanted, slot_key, len(live) < len(tasks))
         else:
             self.slots.pop(slot_key, None)
-            for slot_keys in (filled, self.vacant, self.broken, self.preparing, self.unwanted):
+            for slot_keys in (filled, self.vacant, self.broken, self.changing, self.preparing, self.unwanted):
                 slot_keys.discard(slot_key)
         if self._locations is not None:
             self._locations.update(slot_key, old, new)

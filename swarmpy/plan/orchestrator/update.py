@@ -10,7 +10,7 @@ import msgspec
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
-from swarmpy.plan.orchestrator import update_failures
+from swarmpy.plan.orchestrator import drainer, update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
@@ -67,6 +67,7 @@ def reconcile_update(
     if active and monitor_until > now:
         wake_times.append(monitor_until)
     busy = progress.in_flight - len(progress.stranded) + len(stranded_until) + len(progress.delayed)
+    busy += len(drainer.busy_moves(now, state, service, slot_index) - index.in_flight)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
     batch = progress.dirty[:capacity]
     if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # at most two changes per slot

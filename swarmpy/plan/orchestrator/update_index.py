@@ -16,6 +16,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes import is_active, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible
+from swarmpy.plan.orchestrator.moves import is_unfinished_move
 from swarmpy.plan.orchestrator.restart import restart_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, may_restart, occupants
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, is_template_dirty
@@ -143,6 +144,7 @@ class UpdateIndex:
         new = [task for task in current if task not in old]
         successor = _successor(old, new)
         others = [task for task in slot.live if successor is not None and task.id != successor.id]
+        others = [task for task in others if not (is_unfinished_move(task) and task in new)]  # the drainer's
         if successor and others:
             self.replaced[slot.slot_key] = (others, successor)
         if old and not new:

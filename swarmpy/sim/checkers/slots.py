@@ -3,7 +3,7 @@
 At most one container runs per slot (per node, for global services). This is checked whenever a container
 starts on any Engine. The exceptions are:
 
-- `overlapping`: a start-first update created one task to run alongside the other.
+- `overlapping`: a start-first update or move created one task to run alongside the other.
 - `abandoned`: the leader gave up the task while its node was down or removed, so it cannot know whether the
   container still runs. The exemption is permanent, because the task is never desired again.
 - `overdue`: the task took longer to stop than `plan.orchestrator.promotion` waits.
@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
+from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.checkers.updates import UpdateChecker, check_start_first, is_start_first, slot_key
@@ -63,6 +64,7 @@ class SlotChecker(Checker):
             if before is None:
                 new_tasks.append(task)
                 yield from self._check_new_task(new, task)
+                yield from _check_move_parallelism(new, task)
             if task.desired == TaskState.RUNNING and (before is None or before.desired < TaskState.RUNNING):
                 yield from self._check_restart_delay(new, task)
             if before is not None:
@@ -95,7 +97,8 @@ class SlotChecker(Checker):
         service, before = new.services.get(task.service_id), self.tasks.get(task.replaces)
         if service is None or before is None:
             return
-        if task.desired == TaskState.RUNNING and is_start_first(service):
+        moved_start_first = moves.is_move(task) and service.view.update.order == "start-first"
+        if moved_start_first or (task.desired == TaskState.RUNNING and is_start_first(service)):
             siblings = (item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(task))
             self.overlapping[task.id] = frozenset(sibling.id for sibling in siblings)
         if before.spec_version != task.spec_version or before.desired == TaskState.REMOVE:
@@ -170,13 +173,35 @@ def _max_drain_ns(state: ClusterState, task: Task) -> int:
     )
 
 
+def _check_move_parallelism(state: ClusterState, task: Task) -> Iterator[CheckFailure]:
+    """Check that a new task that begins a move leaves its service within the update parallelism."""
+    service = state.services.get(task.service_id)
+    if service is None or task.labels.get(moves.STARTED_LABEL) != str(state.at):
+        return
+    starting = [
+        item for item in state.tasks_of(service.id)
+        if moves.is_move(item) and item.desired <= TaskState.RUNNING
+        and TaskState.ASSIGNED <= item.status.state < TaskState.RUNNING
+        and state.at < moves.deadline(service, item)
+        and (item.created_at >= state.at or item.state_since < state.at)  # not stranded until this batch
+    ]  # fmt: skip
+    if 0 < (allowed := service.view.update.parallelism) < len(starting):
+        yield (
+            "move-parallelism",
+            f"{len(starting)} tasks of {service.name} are moving; the limit is {allowed}",
+        )
+
+
 def _check_drained_nodes(state: ClusterState) -> Iterator[CheckFailure]:
-    """Check that a node's tasks are shut down in the same batch that drains it."""
+    """Check that a node's tasks are shut down in the same batch that drains it, except for running replicas.
+    Those move in turn, and must be gone when the cluster has converged.
+    """
     for node in state.nodes.rows.values():
         if node.view.availability != "drain":
             continue
         for task in state.tasks_on(node.id):
-            if task.desired <= TaskState.RUNNING and task.status.state not in TERMINAL:
+            moves_in_turn = task.slot and not task.job and task.status.state == TaskState.RUNNING
+            if task.desired <= TaskState.RUNNING and task.status.state not in TERMINAL and not moves_in_turn:
                 yield (
                     "drained-lets-go",
                     f"task {task.name} is not being shut down on drained node {node.hostname}",

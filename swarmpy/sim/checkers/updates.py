@@ -13,7 +13,9 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.orchestrator import stop_first
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.sim.checkers.base import CheckFailure
 from swarmpy.sim.checkers.tasks import is_eligible
 from swarmpy.sim.fakes.containers import Container
@@ -303,10 +305,17 @@ def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> 
             and node.view.availability != "drain")  # fmt: skip
 
 
+def _is_blocked_by(task: Task, old: Task) -> bool:
+    """Whether `task` fell back to stop-first, and needs something that `old` can hold on its node."""
+    needs = task_requirements(task)
+    exclusive = needs.ports or needs.max_replicas or needs.cpus or needs.memory or needs.generic
+    return task.replaces == old.id and stop_first.LABEL in task.labels and bool(exclusive)
+
+
 def check_start_first(
     old: ClusterState, new: ClusterState, before: Task, after: Task
 ) -> Iterator[CheckFailure]:
-    """Check that a start-first update stops a task only when another is running in its slot."""
+    """Check that a start-first update stops a task only when another is running in its slot, or cannot."""
     service, node = new.services.get(after.service_id), new.nodes.get(after.node_id)
     if service is None or node is None or not is_start_first(service):
         return
@@ -317,5 +326,7 @@ def check_start_first(
     siblings = [
         item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(after) and item is not after
     ]
+    if any(_is_blocked_by(sibling, after) for sibling in siblings):
+        return
     if not any(sibling.status.state is TaskState.RUNNING for sibling in siblings):
         yield "start-first", f"task {after.name} was stopped before its replacement was running"

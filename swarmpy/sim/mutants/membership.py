@@ -11,11 +11,11 @@ from swarmpy.agent.tasks.executor import TaskExecutor
 from swarmpy.agent.tasks.worker import Worker
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.manager import Manager
-from swarmpy.model.lifecycle import NodeState
 from swarmpy.node import raft_member
 from swarmpy.node.member import ClusterMember
 from swarmpy.plan.agent.tasks import model as n
-from swarmpy.plan.orchestrator import promotion, reaper, restart, restart_policy
+from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.orchestrator import moves, promotion, reaper, restart, restart_policy
 from swarmpy.sim.mutants.base import Patch, bug
 
 ROLE_FAULTS = ("promote", "demote", "demote-leader", "crash-promoted", "crash-demoted")
@@ -49,7 +49,7 @@ def _demoted_unfenced() -> list[Patch]:
 
 @bug("drained-keeps", "tasks stay on a drained node", scenario="cluster")
 def _drained_keeps() -> list[Patch]:
-    return [(restart, "is_usable", lambda node: node is not None and node.status.state is not NodeState.DOWN)]
+    return [(module, "is_usable", is_reachable) for module in (restart, moves)]
 
 
 @bug("amnesia-starts-twice", "an agent ignores containers missing from its local state", scenario="cluster",

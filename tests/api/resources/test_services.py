@@ -225,6 +225,16 @@ async def test_nodes(rig: Rig) -> None:
         assert len(found) == count, text
 
 
+async def test_node_update_has_a_body_only_on_request(rig: Rig) -> None:
+    for query, expected in (("", None), ("&warnings=true", {"Warnings": []})):
+        _, node = await rig.call("GET", "/nodes/host2")
+        path = f"/nodes/host2/update?version={node['Version']['Index']}{query}"
+        status, body = await rig.call("POST", path, {**node["Spec"], "Availability": "drain"})
+        assert (status, body or None) == (200, expected)
+    _, progress = await rig.call("GET", "/swarmpy/v1/nodes/host2/progress")
+    assert (progress["availability"], progress["role_pending"], progress["tasks"]) == ("drain", False, [])
+
+
 async def test_node_update_and_errors(rig: Rig) -> None:
     _, node = await rig.call("GET", "/nodes/host2")
     path = f"/nodes/host2/update?version={node['Version']['Index']}"

@@ -66,15 +66,16 @@ def stored_service(state: ClusterState) -> Service:
 
 
 def test_ineffective_placement_causes_warnings() -> None:
-    """Swarm admits both: it ignores the preference, and the constraint leaves tasks pending indefinitely."""
+    """Such constraints are refused when they are added, but an earlier version may have stored them."""
     placement = {
         "Constraints": ["node.label.zone==b", "node.role==worker", "node.ip!=x", "node.labels.a==b"],
         "Preferences": [{"Spread": {"SpreadDescriptor": item}} for item in ("rack", "node.labels.rack", "engine.labels.x")],
     }  # fmt: skip
     task = {"ContainerSpec": {"Image": "web:1"}, "Placement": placement}
-    made = CreateService(id="s", spec=json.dumps({"Name": "web", "TaskTemplate": task}))
-    changes, result = service.create(1, ClusterState(), made)
-    assert result.warnings == (
+    stored = Service(id="s", name="web", spec=json.dumps({"Name": "web", "TaskTemplate": task}))
+    state = ClusterState().with_changes([Put(stored)], 5, 1)
+    changed = UpdateService(service="s", version=5, spec=stored.spec, auth_from="spec")
+    assert service.update(1, state, changed)[1].warnings == (
         "no node will ever satisfy the constraint node.label.zone==b: use node.labels.zone instead of "
         "node.label.zone",
         "no node will ever satisfy the constraint node.ip!=x: correct the address in node.ip!=x: it must "
@@ -82,9 +83,6 @@ def test_ineffective_placement_causes_warnings() -> None:
         "the placement preference spread=rack has no effect: tasks are spread over node.labels.NAME or "
         "engine.labels.NAME only",
     )
-    state = ClusterState().with_changes(changes, 5, 1)
-    changed = UpdateService(service="s", version=5, spec=state.services["s"].spec, auth_from="spec")
-    assert service.update(1, state, changed)[1].warnings == result.warnings
 
 
 def test_stored_form() -> None:

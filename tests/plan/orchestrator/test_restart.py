@@ -179,9 +179,8 @@ def test_draining_the_last_node_leaves_tasks_pending():
 
 def test_stop_timeout_is_one_minute():
     stage, key = started(spec("web", 1))
-    [old] = stage.running(key)
     stage.now += SECOND
-    stage.set_node(old.node_id.removeprefix("node-"), availability="drain")
+    stage.update(key, spec("web", 1, image="app:2"))
     assert stage.plan().wake_at == stage.now + 60 * SECOND
     stage.advance(59)
     assert stage.live(key)[0].desired == TaskState.READY
@@ -192,9 +191,8 @@ def test_stop_timeout_is_one_minute():
 def test_stop_timeout_includes_long_grace_period():
     container = {"ContainerSpec": {"Image": "app:1", "StopGracePeriod": 300 * SECOND}}
     stage, key = started(spec("web", 1, template=container))
-    [old] = stage.running(key)
     stage.now += SECOND
-    stage.set_node(old.node_id.removeprefix("node-"), availability="drain")
+    stage.update(key, spec("web", 1, template=container | {"ForceUpdate": 1}))
     assert stage.plan().wake_at == stage.now + (60 + 290) * SECOND
 
 
@@ -286,7 +284,7 @@ def test_the_enforcer_moves_tasks_off_a_node_that_lost_its_label():
         TaskState.REJECTED, "assigned node no longer meets constraints",
     )  # fmt: skip
     [new] = stage.live(key)
-    assert new.not_before == stage.now + 5 * SECOND
+    assert new.not_before == 0, "the restart delay is for crashes"
     assert new.status.err == "no suitable node (scheduling constraints not satisfied on 2 nodes)"
 
 

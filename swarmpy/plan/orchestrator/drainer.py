@@ -1,0 +1,129 @@
+"""Drainer: moves the running tasks of drained nodes, and evicted ones, in their service's update order and
+parallelism.
+
+The limit applies per service, however many nodes are drained, and is shared with a rolling update. Every wait
+is bounded, so a drain always ends. Deadlines are checked once a second, which makes the wake-up time
+independent of what later steps of the same plan do to the new tasks.
+"""
+
+from __future__ import annotations
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator.promotion import stopping_tasks
+from swarmpy.plan.orchestrator.restart import replacement_reason
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, new_task, retire
+from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def finish_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
+    """End the start-first moves whose replacement runs, has timed out or is no longer needed."""
+    if not slot_index.changing:
+        return EMPTY_PLAN
+    waits = _Waits(now, state, service, slot_index)
+    changes: list[Change] = []
+    for slot_key in sorted(slot_index.changing):
+        *older, newest = slot_index.slots[slot_key].live
+        displaced = [task for task in older if moves.is_displaced(state, task)]
+        if not displaced and not (older and moves.is_move(newest)):
+            continue
+        if newest.status.state == TaskState.RUNNING:
+            changes += [Put(retire(task, now), f"moved: replaced by task {newest.name}") for task in older]
+        elif not displaced:
+            if not _is_update(state, service, older[-1], newest):
+                changes.append(Put(retire(newest, now), f"task {older[-1].name} no longer has to move"))
+        elif waits.timed_out(newest) or waits.has_nowhere_to_go(newest):
+            reason = f"stopped waiting for replacement {newest.name}, which is {newest.status.state.api_name}"
+            changes += [Put(retire(task, now), reason) for task in displaced]
+    return Plan(tuple(changes))
+
+
+def start_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int) -> Plan:
+    """Start as many moves as the parallelism allows, but at most `limit`."""
+    if not slot_index.broken and not slot_index.changing:
+        return EMPTY_PLAN
+    slots = (slot_index.slots[slot_key] for slot_key in sorted(slot_index.broken))
+    leaving = [slot for slot in slots if any(moves.is_displaced(state, task) for task in slot.live)]
+    waits = _Waits(now, state, service, slot_index)
+    if not leaving and all(waits.timed_out(slot.live[-1]) for slot in waits.moving):
+        return EMPTY_PLAN
+    queued = [slot for slot in leaving if len(slot.live) == 1]
+    config, paced = service.view.update, moves.move_timeout(service.view.labels) > 0
+    if queued and paced and config.parallelism:
+        limit = min(limit, max(0, config.parallelism - sum(map(waits.is_busy, slot_index.slots.values()))))
+    overlap = paced and config.order == "start-first"
+    changes = [
+        change for slot in queued[:limit] for change in _move(now, state, service, slot, overlap=overlap)
+    ]
+    return Plan(tuple(changes), waits.tick + SECOND)
+
+
+def busy_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> set[SlotKey]:
+    """Return the slots whose move counts against the parallelism."""
+    waits = _Waits(now, state, service, slot_index)
+    return {slot.slot_key for slot in waits.moving if waits.is_busy(slot)}
+
+
+def _is_update(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
+    """Return whether the rolling update would replace `old` with a task like `new` anyway."""
+    return old.spec_version != new.spec_version and is_dirty(service, old, state.nodes.get(old.node_id))
+
+
+def _move(now: int, state: ClusterState, service: Service, slot: Slot, *, overlap: bool) -> list[Change]:
+    [old] = slot.live
+    if moves.is_unfinished_move(slot.newest) and exited_on_its_own(slot.newest):
+        overlap = False  # the restart policy ended this move's attempts, so there is nothing to wait for
+    desired = TaskState.RUNNING if overlap else TaskState.READY
+    task = new_task(now, state, service, slot, origin="move", replaces=old.id, desired=desired)
+    reason = replacement_reason(state, old)
+    created = Put(moves.as_replacement(service, task, old, now), f"replaces task {old.name}: {reason}")
+    return [created] if overlap else [Put(retire(old, now), f"task {old.name} shut down: {reason}"), created]
+
+
+class _Waits:
+    """What the moves of one service are still waiting for, as of the last whole second."""
+
+    def __init__(self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> None:
+        self._state, self._service = state, service
+        self.tick = now - now % SECOND
+        changing = (slot_index.slots[slot_key] for slot_key in slot_index.changing)
+        self.moving = [slot for slot in changing if moves.is_unfinished_move(slot.live[-1])]
+        self._placement_timeout = PLACEMENT_TIMEOUT
+        if any(self._is_stranded(slot) for slot in self.moving):
+            self._placement_timeout = SECOND  # the cluster has been found to be full: do not wait each time
+
+    def timed_out(self, task: Task) -> bool:
+        """Return whether the move timeout has passed for a task that is not running yet."""
+        return self.tick > moves.deadline(self._service, task)
+
+    def has_nowhere_to_go(self, task: Task) -> bool:
+        """Return whether the task is due to start and has been without a node for too long. A short wait is
+        normal, for example while nodes reconnect to a new leader.
+        """
+        unplaced = task.status.state < TaskState.ASSIGNED and task.desired == TaskState.RUNNING
+        return unplaced and self.tick > max(task.created_at, task.updated_at) + self._placement_timeout
+
+    def is_busy(self, slot: Slot) -> bool:
+        """Return whether the slot counts against the parallelism: its newest task is expected to run soon. A
+        crash loop does not count, because it may never end.
+        """
+        live = slot.live
+        if not live or (task := live[-1]).status.state == TaskState.RUNNING or self.timed_out(task):
+            return False
+        if not moves.is_move(task):
+            crashed = any(other.id == task.replaces and exited_on_its_own(other) for other in slot.tasks)
+            if crashed or (not task.replaces and task.status.state < TaskState.ASSIGNED):
+                return False
+        return not self._is_stranded(slot)
+
+    def _is_stranded(self, slot: Slot) -> bool:
+        """Return whether the slot's only task has nowhere to go, although its predecessor has stopped."""
+        *older, task = slot.live
+        return not older and self.has_nowhere_to_go(task) and not stopping_tasks(self._state, slot, task)

@@ -1,0 +1,85 @@
+"""Task moves: which tasks must leave a working node, and how their replacements are created and recognized.
+
+A replacement carries the time at which its move began in a task label, and passes it on if it fails to start.
+The move's timeout therefore survives a leader change and does not depend on the task history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from swarmpy.model.durations import parse_duration
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes import is_reachable, is_usable
+from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.state.snapshot import ClusterState
+
+STARTED_LABEL = "io.swarmpy.move-started"
+"""Task label: when the move that created the task began (cluster time, ns)."""
+TIMEOUT_LABEL = "io.swarmpy.move-timeout"
+"""Service label: how long a move waits for its replacement to run."""
+DEFAULT_TIMEOUT, MAX_TIMEOUT = 300 * SECOND, 24 * 3600 * SECOND
+
+
+def parse_timeout(text: str) -> int | None:
+    """Parse a move timeout into ns. Return None if it is invalid or out of range."""
+    try:
+        timeout = parse_duration(text)
+    except ValueError:
+        return None
+    return timeout if 0 <= timeout <= MAX_TIMEOUT else None
+
+
+def move_timeout(labels: Mapping[str, str]) -> int:
+    """Return the service's move timeout in ns, or the default if it is missing or invalid."""
+    timeout = parse_timeout(labels[TIMEOUT_LABEL]) if TIMEOUT_LABEL in labels else None
+    return DEFAULT_TIMEOUT if timeout is None else timeout
+
+
+def is_displaced(state: ClusterState, task: Task) -> bool:
+    """Return whether the task must leave its node, but keeps serving until its turn to move.
+
+    Other tasks stop at once: those that serve nothing yet, those of jobs, and those that cannot be replaced
+    elsewhere because their service is global or never restarts.
+    """
+    if (
+        task.job
+        or not task.slot
+        or (task.desired, task.status.state) != (TaskState.RUNNING, TaskState.RUNNING)
+    ):
+        return False
+    node = state.nodes.get(task.node_id)
+    must_leave = is_reachable(node) and (is_evicted(task) or not is_usable(node))
+    return must_leave and task.view.restart_policy.condition != "none"
+
+
+def is_move(task: Task) -> bool:
+    """Return whether a move created the task."""
+    return STARTED_LABEL in task.labels
+
+
+def is_unfinished_move(task: Task) -> bool:
+    """Return whether a move created the task and it has never run."""
+    return is_move(task) and task.status.state != TaskState.RUNNING and not task.ran_for
+
+
+def deadline(service: Service, task: Task) -> int:
+    """Return the time after which no move waits for `task` to run (cluster time, ns)."""
+    return int(task.labels.get(STARTED_LABEL, task.created_at)) + move_timeout(service.view.labels)
+
+
+def as_replacement(service: Service, task: Task, displaced: Task | None, started_at: int) -> Task:
+    """Return the new `task` as part of a move. While an update is paused the service's spec is known to fail,
+    so the task gets the spec of the `displaced` one, which works.
+    """
+    task = replace(task, labels={STARTED_LABEL: str(started_at)})
+    if displaced is None or service.update is None or not service.update.state.endswith("paused"):
+        return task
+    return replace(
+        task, template=displaced.template, endpoint=displaced.endpoint, spec_version=displaced.spec_version,
+        auth=displaced.auth,
+    )  # fmt: skip

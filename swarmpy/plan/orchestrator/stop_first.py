@@ -1,0 +1,79 @@
+"""Stop-first fallback: unblocks a start-first update in a slot whose new task fits only where the old one is.
+
+The old task may hold the last place under the replica limit, a host-mode port, or reserved resources.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.orchestrator.slot_index import SlotIndex
+from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
+from swarmpy.plan.orchestrator.update_failures import is_updating
+from swarmpy.plan.scheduler import capacity
+from swarmpy.plan.scheduler.pending import pending_reason
+from swarmpy.plan.types import Plan
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+LABEL = "io.swarmpy.stop-first"
+"""Task label: why the task could not start before its predecessor stopped."""
+
+
+def unplaced_slots(service: Service | None, slot_index: SlotIndex) -> list[Slot]:
+    """Return the slots in which an update has a task without a node next to the old task."""
+    if service is None or not slot_index.changing or not is_updating(service):
+        return []
+    slots = (slot_index.slots[slot_key] for slot_key in sorted(slot_index.changing))
+    return [
+        slot for slot in slots
+        if len(live := slot.live) > 1 and live[-1].status.state < TaskState.ASSIGNED
+        and live[-1].desired == TaskState.RUNNING and live[-1].spec_version == service.spec_version
+    ]  # fmt: skip
+
+
+def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
+    """Stop the old task of each slot that nothing else blocks. The new task is created again, as one that
+    waits for the old one to stop.
+    """
+    changes: list[Change] = []
+    tick, wake_at = now - now % SECOND, None
+    for slot in unplaced_slots(service, slot_index):
+        *older, blocked = slot.live
+        obstacle = _own_obstacle(tick, state, slot_index, older, blocked)
+        lacks_address = blocked.status.state == TaskState.PENDING and pending_reason(blocked) is None
+        if obstacle == "" and not lacks_address:
+            wake_at = tick + SECOND  # this plan may give the room elsewhere to another task
+        if not obstacle:
+            continue
+        task = new_task(
+            now, state, service, slot, origin="stop-first", replaces=older[-1].id, desired=TaskState.READY
+        )
+        reason = f"service {service.name} is updated stop-first in this slot: {obstacle}"
+        changes += [Put(retire(old, now), reason) for old in older]
+        changes += [Delete("task", blocked.id, reason), Put(replace(task, labels={LABEL: obstacle}), reason)]
+    return Plan(tuple(changes), wake_at)
+
+
+def _own_obstacle(
+    tick: int, state: ClusterState, slot_index: SlotIndex, older: list[Task], task: Task
+) -> str | None:
+    """Return why `task` fits no node, "" if it soon will fit, or None if stopping `older` would not help."""
+    # An old task whose successor has a node is about to stop, so its room is worth waiting for.
+    pairs = (slot_index.slots[slot_key].live for slot_key in slot_index.changing)
+    superseded = {old.id for *olds, new in pairs if new.status.state >= TaskState.ASSIGNED for old in olds}
+
+    def is_transient(other: Task) -> bool:
+        # Assignments made since `tick` are left out too, so that planning again decides the same.
+        just_assigned = other.status.state == TaskState.ASSIGNED and other.state_since >= tick
+        return other.desired > TaskState.RUNNING or other.id in superseded or just_assigned
+
+    own_nodes = [node for old in older if (node := state.nodes.get(old.node_id)) is not None]
+    if not capacity.estimate(
+        state, task, 1, own_nodes, lambda other: other in older or is_transient(other)
+    ).count:
+        return None
+    return capacity.estimate(state, task, 1, own_nodes if task.node_id else state.nodes, is_transient).reason
