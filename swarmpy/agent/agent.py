@@ -24,7 +24,7 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.session import NodeRemovedError, Session
+from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.model import messages as m
 from swarmpy.model.host_usage import HostUsage
@@ -152,7 +152,8 @@ class Agent:
     `managers` is the initial list of (node ID, HOST:PORT). `address` returns the node's own address, or "" to
     use the one that others observe. `local_manager` returns the address of the node's own manager.
     `on_cluster` receives updates of the manager list and the node's role. `on_removed` is called when the
-    node has been removed from the cluster.
+    node has been removed from the cluster, and `on_duplicate` with the leader's error when this machine
+    turns out to be a copy of another node. There is no session after either.
     """
 
     def __init__(  # noqa: PLR0913  keyword-only ports and callbacks
@@ -174,9 +175,10 @@ class Agent:
         call_leader: CallLeader,
         on_cluster: OnCluster,
         on_removed: OnRemoved,
+        on_duplicate: Callable[[str], None] = lambda _error: None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
-        self._on_cluster, self._on_removed = on_cluster, on_removed
+        self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
         self.description = NodeDescription()
         self._described = asyncio.Event()
         self._session_started = False
@@ -187,7 +189,7 @@ class Agent:
         state, trigger = LocalState(), Trigger()
         self._session = Session(
             node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
-            state.statuses, local_manager=local_manager, lost_peers=self._lost_peers,
+            state.statuses, local_manager=local_manager, lost_peers=self._lost_peers, instance=clock.now(),
         )  # fmt: skip
         self._host = HostMonitor(sockets, engine, self._vxlan_ports, self._on_host_usage)
         self._network = _NodeNetwork(
@@ -214,6 +216,10 @@ class Agent:
     def unknown_node_error(self) -> str:
         """The error from a leader that does not know this node, or ""."""
         return self._session.unknown_node_error
+
+    def claim(self) -> m.Claim:
+        """Return this agent's claim to the node's identity."""
+        return self._session.claim()
 
     def reserve_port(self, port: int) -> None:
         """Reserve a TCP port for this node's manager, so that the routing mesh never takes it over."""
@@ -410,3 +416,5 @@ class Agent:
         except NodeRemovedError as error:
             logger.warning("node removed from the cluster: reason=%s", error)
             await self._on_removed()
+        except DuplicateNodeError as error:
+            self._on_duplicate(str(error))

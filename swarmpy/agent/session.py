@@ -51,6 +51,10 @@ class NodeRemovedError(Exception):
     """The node has been removed from the cluster."""
 
 
+class DuplicateNodeError(Exception):
+    """Another machine is running with this node's identity."""
+
+
 @asynccontextmanager
 async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
     """Close the channel when the block exits. A session must not send heartbeats once it stops reporting."""
@@ -67,6 +71,7 @@ class Session:
     `on_message` receives the leader's messages. `all_statuses` is called when a session begins.
     `local_manager` returns the address of this node's own manager, or "" to use the advertised one.
     `lost_peers` returns the addresses of unreachable overlay peers, sent with each heartbeat.
+    `instance` identifies this run of the agent; see `messages.Claim`.
     """
 
     def __init__(  # noqa: PLR0913  ports and callbacks
@@ -82,7 +87,9 @@ class Session:
         *,
         local_manager: Callable[[], str] = str,
         lost_peers: Callable[[], tuple[str, ...]] = tuple,
+        instance: int = 0,
     ) -> None:
+        self._instance = instance
         self._local_manager, self._lost_peers = local_manager, lost_peers
         self._node_id, self._transport, self._entropy, self._address = node_id, transport, entropy, address
         self._describe, self._on_message, self._all_statuses = describe, on_message, all_statuses
@@ -108,6 +115,11 @@ class Session:
         self._heartbeat_period, self._welcomed = 1.0, asyncio.Event()
         self._period_changed = asyncio.Event()
         self._description_changed = False
+
+    def claim(self) -> m.Claim:
+        """Return this agent's claim to the node's identity."""
+        established = bool(self._last_leader_address)
+        return m.Claim(instance=self._instance, address=self._address(), established=established)
 
     def report(self, task_id: str, status: TaskStatus) -> None:
         """Queue a task status, replacing any unacknowledged older one."""
@@ -138,7 +150,7 @@ class Session:
         self._report_due.set()
 
     async def run(self) -> None:
-        """Maintain a session until cancelled. Raises NodeRemovedError."""
+        """Maintain a session until cancelled. Raises NodeRemovedError or DuplicateNodeError."""
         delay = MIN_RECONNECT_DELAY
         while True:
             for address in self._candidates():
@@ -169,7 +181,7 @@ class Session:
             try:
                 return await self._run_session(address)
             except RemoteError as rejected:
-                self._raise_if_removed(rejected)
+                self._raise_if_final(rejected)
                 if rejected.code != "NotLeader":
                     previous, self.unknown_node_error = (
                         self.unknown_node_error,
@@ -185,14 +197,18 @@ class Session:
         return False
 
     @staticmethod
-    def _raise_if_removed(rejected: RemoteError) -> None:
+    def _raise_if_final(rejected: RemoteError) -> None:
         if REVOKED_CODE in (rejected.code, rejected.data.get("reason")):
             raise NodeRemovedError(rejected.message)
+        if rejected.data.get("reason") == m.DUPLICATE_REASON:
+            raise DuplicateNodeError(rejected.message)
 
     async def _run_session(self, address: str) -> bool:
         self._advertised, self._dialed_address = self._address(), address
         loop = asyncio.get_running_loop()
-        hello = m.Hello(node_id=self._node_id, description=self._describe(), address=self._advertised)
+        hello = m.Hello(
+            node_id=self._node_id, description=self._describe(), address=self._advertised, claim=self.claim()
+        )
         channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
         self._last_received, self._seq, self._unacked = loop.time(), 0, {}
         self._applied_seq, self._reported_seq, self._partial_tasks = 0, 0, ()
@@ -203,7 +219,9 @@ class Session:
             while True:
                 message = m.decode_leader_message(await channel.recv())
                 self._last_received = loop.time()
-                if message is not None and not self._handle(message):
+                if isinstance(message, m.Ping):
+                    await channel.send(m.to_body(m.Pong(number=message.number)))
+                elif message is not None and not self._handle(message):
                     return self.connected
         except RemoteError:
             raise

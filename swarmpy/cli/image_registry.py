@@ -10,7 +10,7 @@ import re
 from typing import Any
 
 from swarmpy.cli.client import Client
-from swarmpy.cli.commands.service.spec import Spec, ensure_section
+from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.format.human import familiar_image, has_tag
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
@@ -36,24 +36,35 @@ def with_default_tag(image: str) -> str:
     return name if has_tag(name) else f"{name}:latest"
 
 
-def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool) -> None:
+def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool, previous: str = "") -> None:
     """Add the default tag and, with `query_registry`, pin the digest and platforms.
 
-    A failed registry lookup is a warning, not an error.
+    The platforms of a different `previous` image are dropped. A failed registry lookup is only a warning.
     """
     container = ensure_section(spec, "TaskTemplate.ContainerSpec")
     image = str(container.get("Image", ""))
     if not _IMAGE_REFERENCE.match(image):
         return  # the daemon reports the invalid reference
     image = container["Image"] = with_default_tag(image)
+    if previous and image != with_default_tag(previous):
+        _set_platforms(spec, None)
     if not query_registry:
         return
     if (resolved := lookup_digest(client, image, auth)) is None:
         warn(UNRESOLVED_WARNING.format(image=image))
         return
     container["Image"], platforms = resolved
-    if platforms is not None:
-        ensure_section(spec, "TaskTemplate.Placement")["Platforms"] = platforms
+    _set_platforms(spec, platforms)
+
+
+def _set_platforms(spec: Spec, platforms: list[dict[str, str]] | None) -> None:
+    if platforms or spec["TaskTemplate"].get("Placement"):
+        set_field(spec, "TaskTemplate.Placement.Platforms", platforms)
+
+
+def is_pinned_from(pinned: str, image: str) -> bool:
+    """Return whether `pinned` is `image`, with or without a digest added."""
+    return with_default_tag(image) in (with_default_tag(pinned), with_default_tag(pinned.partition("@")[0]))
 
 
 def is_reference(image: str) -> bool:

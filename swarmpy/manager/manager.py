@@ -62,9 +62,10 @@ class Manager:
 
     `member_id` is its Raft member ID, `address()` its advertised HOST:PORT, and `store` the state machine of
     `log`. `on_stalled` is called with the reason when the manager stalls at an entry that it cannot read.
+    `instance` is that of this node's agent; see `messages.Claim`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  ports and callbacks
         self,
         member_id: str,
         address: Callable[[], str],
@@ -74,6 +75,8 @@ class Manager:
         clock: Clock,
         entropy: Entropy,
         on_stalled: Callable[[str], None] = lambda _reason: None,
+        *,
+        instance: int = 0,
     ) -> None:
         self._on_stalled = on_stalled
         self._log, self._store, self._transport = log, store, transport
@@ -82,7 +85,7 @@ class Manager:
         self._writer = Writer(log, store, clock)
         submit = self._writer.submit
         prober = TcpProber(transport, submit, self._state, self._writer.now)
-        self._dispatcher = Dispatcher(submit, self._state, clock, log, prober)
+        self._dispatcher = Dispatcher(submit, self._state, clock, log, prober, instance)
         self._reachability = ReachabilityChecker(member_id, log, transport)
         self._roles = RoleManager(member_id, log, store, self._reachability, submit)
         self._certificates = CertificateService(submit, self._state, clock)
@@ -125,18 +128,18 @@ class Manager:
         on_channel = self._transport.on_channel
         on_call("ca.bundle", self._serve_ca_bundle)
         on_call("join", self._leader_only(self._certificates.join))
-        on_call("ca.renew", self._leader_only(self._certificates.renew))
+        on_call("ca.renew", self._leader_only(self._original_only(self._certificates.renew)))
         on_call("control.submit", self._managers_only(self.control.serve_submit))
-        on_call("control.join_raft", self._managers_only(self._roles.join_raft))
+        on_call("control.join_raft", self._managers_only(self._original_only(self._roles.join_raft)))
         on_call("logs.subscribe", self._managers_only(self._broker.serve_subscribe))
         on_call("net.examine", self._leader_only(self._diagnostics.serve_diagnose))
         on_call("net.told", self._leader_only(self._diagnostics.serve_sync_status))
         on_call("net.report", self._diagnostics.serve_report)
         on_call("cluster.managers", self._serve_managers)
-        on_call("node.attach", self._leader_only(self._attachments.attach))
-        on_call("node.detach", self._leader_only(self._attachments.detach))
-        on_call("node.leave", self._leader_only(self._serve_leave))
-        on_call("node.ends", self._leader_only(self._serve_shutdown))
+        on_call("node.attach", self._leader_only(self._original_only(self._attachments.attach)))
+        on_call("node.detach", self._leader_only(self._original_only(self._attachments.detach)))
+        on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
+        on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
         on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
@@ -297,6 +300,15 @@ class Manager:
             return await handler(peer, body)
 
         return self._leader_only(serve)
+
+    def _original_only(self, handler: CallHandler) -> CallHandler:
+        """Wrap `handler` so that a copy of a node cannot act in the original's name."""
+
+        async def serve(peer: Peer, body: Body) -> Body:
+            await self._dispatcher.claims.check_call(peer, body)
+            return await handler(peer, body)
+
+        return serve
 
     def _leader_only_channel(self, handler: ChannelHandler) -> ChannelHandler:
         async def serve(channel: Channel, hello: Body) -> None:

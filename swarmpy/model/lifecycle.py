@@ -113,6 +113,10 @@ def holds_resources(observed: TaskState) -> bool:
     return observed in HOLDING_RESOURCES
 
 
+MESSAGE_LEFT = "node left the swarm"
+"""The status message of a node that is down because it left."""
+
+
 class NodeState(IntEnum):
     """A node's state as seen by the leader.
 

@@ -68,6 +68,21 @@ class ManagerPeer(msgspec.Struct, frozen=True):
 # ---- agent to leader
 
 
+class Claim(msgspec.Struct, frozen=True, kw_only=True):
+    """Tells apart the machines that present one node certificate, such as a VM and its clone."""
+
+    instance: int
+    """Identifies one run of the agent: its start time in ns since the epoch. Only compared for equality."""
+    address: str = ""
+    """The address that the sender advertises, as in `Hello`."""
+    established: bool = False
+    """Whether a leader has accepted a session from this instance before."""
+
+
+DUPLICATE_REASON = "duplicate"
+"""The `reason` in the error for a claim to an identity that another machine is using."""
+
+
 class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
     """First message of a session (the channel's hello body)."""
 
@@ -75,6 +90,14 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
     description: NodeDescription
     address: str = ""
     """The node's advertised address; "" to use the connection's source address."""
+    claim: Claim | None = None
+    """None from an older agent, which does not answer `Ping` either."""
+
+
+class Pong(msgspec.Struct, frozen=True, kw_only=True, tag="pong"):
+    """Answers the `Ping` with this number."""
+
+    number: int
 
 
 class Heartbeat(msgspec.Struct, frozen=True, kw_only=True, tag="beat"):
@@ -214,6 +237,12 @@ class DiagnoseRequest(msgspec.Struct, frozen=True, kw_only=True, tag="examine"):
     networks: tuple[str, ...] = ()
 
 
+class Ping(msgspec.Struct, frozen=True, kw_only=True, tag="ping"):
+    """Asks the agent to prove at once that it still holds this session."""
+
+    number: int
+
+
 class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     """Ends the session. `removed` means that the node is no longer a cluster member."""
 
@@ -221,7 +250,7 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     removed: bool = False
 
 
-AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate
+AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong
 LeaderMessage = (
     Welcome
     | Assignments
@@ -232,6 +261,7 @@ LeaderMessage = (
     | LogsSubscribe
     | LogsUnsubscribe
     | DiagnoseRequest
+    | Ping
     | Goodbye
 )
 

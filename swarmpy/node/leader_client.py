@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from swarmpy.model.messages import Claim, to_body
 from swarmpy.ports import Body, RemoteError, RpcTransport, TransportError
 
 HEDGE_DELAY = 1.0
@@ -16,16 +17,25 @@ HEDGE_DELAY = 1.0
 
 
 class LeaderClient:
-    """Calls the leader. `get_managers` returns the (node ID, address) of each known manager."""
+    """Calls the leader. `get_managers` returns the (node ID, address) of each known manager.
 
-    def __init__(self, transport: RpcTransport, get_managers: Callable[[], list[tuple[str, str]]]) -> None:
-        self._transport, self._get_managers = transport, get_managers
+    Every request carries `claim()`, so that the leader can tell this machine from a copy of it.
+    """
+
+    def __init__(
+        self,
+        transport: RpcTransport,
+        get_managers: Callable[[], list[tuple[str, str]]],
+        claim: Callable[[], Claim],
+    ) -> None:
+        self._transport, self._get_managers, self._claim = transport, get_managers, claim
 
     async def notify(self, method: str, body: Body, *, timeout: float) -> None:
         """Send a best-effort notice to the leader within `timeout` seconds.
 
         All managers are called concurrently, so that a dead one does not delay shutdown.
         """
+        body = {**body, "claim": to_body(self._claim())}
         addresses = dict.fromkeys(address for _, address in self._get_managers() if address)
         calls = [
             asyncio.create_task(self._transport.call(address, method, body, timeout=timeout))
@@ -44,6 +54,7 @@ class LeaderClient:
 
         Raises the last TransportError or RemoteError if no call succeeds.
         """
+        body = {**body, "claim": to_body(self._claim())}
         last_error: Exception = TransportError("no manager address is known to this node")
         queue = [address for _, address in self._get_managers()]
         calls: dict[str, asyncio.Task[Body]] = {}

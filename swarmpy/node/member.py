@@ -48,7 +48,8 @@ class ClusterMember:
     """A running cluster member.
 
     `removed` is called when the node is removed from the cluster. `moved` is called when a manager's listen
-    address changes; the caller then creates a new member with that `current_address`.
+    address changes; the caller then creates a new member with that `current_address`. `duplicated` is
+    called with the leader's error when this machine turns out to be a copy of another node.
     """
 
     def __init__(
@@ -59,21 +60,19 @@ class ClusterMember:
         encryptor: Encryptor,
         removed: Callable[[], Awaitable[None]],
         moved: Callable[[NodeAddress], Awaitable[None]],
+        duplicated: Callable[[str], Awaitable[None]],
         current_address: NodeAddress | None = None,
     ) -> None:
-        self._deps, self._encryptor, self._removed_callback, self._moved_callback = (
-            deps,
-            encryptor,
-            removed,
-            moved,
-        )
+        self._duplicated_callback, self._duplicate_error = duplicated, ""
+        self._deps, self._encryptor = deps, encryptor
+        self._removed_callback, self._moved_callback = removed, moved
         self._records = RecordStore(deps.disk, record)
         self._address_monitor = AddressMonitor(deps, self._records, self._peer_addresses, current_address)
         self._identity = IdentityHolder(identity)
         self._revoked = RevocationList()
         self._transport: RpcTransport = deps.make_transport(self._identity, self._revoked)
         self._leader = LeaderClient(
-            self._transport, lambda: self._manager_addresses(self._address_monitor.local_address)
+            self._transport, lambda: self._manager_addresses(self._address_monitor.local_address), self._claim
         )
         self._agent = Agent(
             node_id=record.node_id,
@@ -92,6 +91,7 @@ class ClusterMember:
             call_leader=self._leader.call,
             on_cluster=self._on_cluster,
             on_removed=self._on_removed,
+            on_duplicate=self._on_duplicate,
         )
         self._renewal = CertificateRenewer(
             deps, self._identity, encryptor, self._call_leader, lambda: self._role
@@ -136,7 +136,7 @@ class ClusterMember:
         """The error that keeps this node from working, or ""."""
         failure = self._manager.problem if self._manager else None
         message = failure or next(iter(self._errors.values()), "") or self._raft_member.problem
-        return message or self._renewal.problem or self._agent.unknown_node_error
+        return self._duplicate_error or message or self._renewal.problem or self._agent.unknown_node_error
 
     @property
     def control(self) -> ControlPlane | None:
@@ -156,6 +156,9 @@ class ClusterMember:
     def _manager_addresses(self, own_address: str) -> list[tuple[str, str]]:
         known = self._agent.managers or self.record.managers
         return [(one, own_address if one == self.record.node_id else address) for one, address in known]
+
+    def _claim(self) -> m.Claim:
+        return self._agent.claim()
 
     def _peer_addresses(self) -> list[str]:
         return [address for one, address in self.record.managers if one != self.record.node_id]
@@ -222,14 +225,10 @@ class ClusterMember:
         Unless `host_shutdown` is None, notify the leader of the stop and of whether the host is shutting
         down.
         """
-        current = asyncio.current_task()
-        tasks = [task for task in self._tasks if task is not current]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._stop_tasks()
         await self._renewal.stop()
         await self._agent.stop()
-        if host_shutdown is not None:
+        if host_shutdown is not None and not self._duplicate_error:
             body = {"node_id": self.record.node_id, "machine": host_shutdown}
             await self._leader.notify("node.ends", body, timeout=SHUTDOWN_NOTICE_TIMEOUT)
         await self._deps.disk.run_blocking(_noop)  # flush pending writes before any wipe
@@ -238,14 +237,27 @@ class ClusterMember:
         await self._transport.stop()
         self._raft_member.joined.set()  # release `wait_ready` callers
 
+    async def _stop_tasks(self) -> None:
+        current = asyncio.current_task()
+        tasks = [task for task in self._tasks if task is not current]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
     async def wipe(self) -> None:
         """Stop and remove the cluster's containers on this node, then stop all components."""
+        if self._duplicate_error:  # a copy must not stay in the Raft group while its containers stop
+            await self._stop_tasks()
+            if self._manager is not None:
+                await self._manager.stop()
+                self._manager = None
         await self._agent.wipe()
         await self.stop()
 
     async def notify_leave(self) -> None:
         """Notify the leader that this node is leaving. Best effort."""
-        await self._leader.notify("node.leave", {"node_id": self.record.node_id}, timeout=5.0)
+        if not self._duplicate_error:
+            await self._leader.notify("node.leave", {"node_id": self.record.node_id}, timeout=5.0)
 
     async def wait_ready(self) -> None:
         """Wait until a manager has joined the Raft group. Returns immediately on a worker."""
@@ -282,6 +294,7 @@ class ClusterMember:
             self._deps.clock,
             self._deps.entropy,
             on_stalled=self._agent.manager_stalled,
+            instance=self._claim().instance,
         )
         manager.register()
         if not self._listening:
@@ -352,6 +365,10 @@ class ClusterMember:
 
     async def _on_removed(self) -> None:
         self._spawn(self._removed_callback, "removed")
+
+    def _on_duplicate(self, error: str) -> None:
+        self._duplicate_error = error
+        self._spawn(lambda: self._duplicated_callback(error), "duplicate")
 
     async def _watch_role(self) -> None:
         """Apply each role change, retrying until it succeeds."""

@@ -55,6 +55,7 @@ MANAGER_LEAVE = (
     "inaccessible. The only way to restore a swarm that has lost consensus is to reinitialize it with "
     "`--force-new-cluster`. Use `--force` to suppress this message."
 )
+DUPLICATE = "this machine is a copy of another node: leave with --force, then join as a new node"
 RECORD_UNREADABLE = "cannot read this node's membership record ({why}); retrying"
 LEAVE_WITH_RAFT_LOG = (
     "This node has a manager's Raft log and may be the last manager. Leaving erases the log and all "
@@ -239,10 +240,26 @@ class Node:
             membership = record.load(self._deps.disk)
             if membership is None:
                 return True
+            if self._deps.disk.exists(record.DUPLICATE_FILE):
+                reason = self._deps.disk.read(record.DUPLICATE_FILE).decode(errors="replace")
+                self._member, self._error = None, reason or DUPLICATE
+                logger.error("node identity is in use on another machine: error=%s", self._error)
+                # The daemon may have stopped before it had removed the duplicate containers.
+                self._resume_task = asyncio.create_task(
+                    remove_leftovers(self._deps.engine, self._deps.network)
+                )
+                return True
             encryptor = self._deps.make_encryptor(create=False)
             identity = NodeIdentity.load(self._deps.disk, encryptor)
             self._member = ClusterMember(
-                self._deps, membership, identity, encryptor, self._on_removed, self._on_moved, current_address
+                self._deps,
+                membership,
+                identity,
+                encryptor,
+                self._on_removed,
+                self._on_moved,
+                self._on_duplicate,
+                current_address,
             )
             await self._member.resume()
         except (OSError, ValueError, TransportError) as error:
@@ -303,7 +320,13 @@ class Node:
         try:
             encryptor = self._deps.make_encryptor(create=True)
             self._member = ClusterMember(
-                self._deps, membership, identity, encryptor, self._on_removed, self._on_moved
+                self._deps,
+                membership,
+                identity,
+                encryptor,
+                self._on_removed,
+                self._on_moved,
+                self._on_duplicate,
             )
             identity.save(self._deps.disk, encryptor)
             record.save(self._deps.disk, membership)
@@ -350,6 +373,23 @@ class Node:
         self._deps.wipe()  # retried on a disk error; no join is possible until it succeeds
         self._member = None
         self._error = "this node was removed from the swarm: leave with --force, then join again"
+        self._on_change()
+
+    async def _on_duplicate(self, error: str) -> None:
+        """Stand down as the copy of another node: remove the duplicate tasks and stop using the identity.
+
+        The state is kept until `leave`, because it may include a Raft log.
+        """
+        member, disk = self._member, self._deps.disk
+        if member is None:
+            return
+        logger.error("node identity is in use on another machine: error=%s", error)
+        try:
+            await disk.run_blocking(lambda: disk.replace(record.DUPLICATE_FILE, error.encode()))
+        except OSError as failure:  # after a restart, the leader turns this machine away again
+            logger.warning("cannot record that this machine is a copy: error=%s", failure)
+        await member.wipe()
+        self._member, self._error = None, error
         self._on_change()
 
     async def _on_moved(self, current_address: NodeAddress) -> None:

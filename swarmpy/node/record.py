@@ -14,6 +14,8 @@ from swarmpy.ports import Disk
 FILE = "node.json"
 LEFT_FILE = "left.json"
 """The record is renamed to this during a wipe, so that an interrupted wipe still counts as having left."""
+DUPLICATE_FILE = "duplicate"
+"""Holds the leader's error on a machine that is a copy of another node. It keeps the identity unused."""
 RAFT_DIRS = ("raft/journal", "raft/snapshot")
 RECORD_MISSING = (
     f"this node has a manager's Raft log, but its membership record {FILE} is missing from the state "

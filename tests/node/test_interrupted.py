@@ -12,12 +12,11 @@ from swarmpy.agent.agent import Agent
 from swarmpy.daemon import SystemDependencies
 from swarmpy.model.commands import InitCluster, RemoveNode
 from swarmpy.model.errors import Unavailable
-from swarmpy.model.lifecycle import Role
+from swarmpy.model.lifecycle import MESSAGE_LEFT, Role
 from swarmpy.node import record
 from swarmpy.node.node import Node
 from swarmpy.node.record import RAFT_DIRS
 from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor, PlaintextEncryptor
-from swarmpy.plan.admission.node import MESSAGE_LEFT
 from swarmpy.ports import Body, InitRequest, JoinRequest, TransportError
 from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
 from tests.node.test_broken_log import ClusterHarness

@@ -41,7 +41,6 @@ from swarmpy.plan.agent.tasks.model import (
     Pull,
     Remove,
     Report,
-    Start,
     Stop,
     WorkerState,
 )
@@ -442,10 +441,10 @@ class Worker:
                 )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
-        if isinstance(action, Start) and error.conflict and not self.tasks[action.key].unstartable_id:
-            self._update_task(action.key, unstartable_id=action.container_id)
-        else:
-            self._update_task(action.key, engine_error=str(error))
+        if (local := self.tasks.get(action.key)) is not None:
+            self.tasks[action.key] = p.after_error(
+                local, action, str(error), missing=error.missing, conflict=error.conflict
+            )
 
     def _update_task(self, key: str, **changes: bool | str) -> None:
         local = self.tasks.get(key)

@@ -107,7 +107,7 @@ class NodesApi:
         """DELETE /nodes/{id}."""
         force = body.loose_flag(request, "force")
         state = await self._context.control().read_state()
-        found = lookup.node(state, request.match_info["id"])
+        found = lookup.node_to_remove(state, request.match_info["id"])
         request_id = self._context.request_id(request)
         await self._context.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
         return web.Response()

@@ -120,9 +120,12 @@ def _object_names(command: Command, host: str) -> list[str]:
         names = sorted(str(item["Spec"].get("Name", "")) for item in Client(host).get("/services"))
         return [f"{name}=" for name in names] if command.name == "scale" else names
     if command.completes == "node":
-        names = sorted(
-            str((item.get("Description") or {}).get("Hostname", "")) for item in Client(host).get("/nodes")
-        )
+        nodes = Client(host).get("/nodes")
+        hostnames = [str((item.get("Description") or {}).get("Hostname", "")) for item in nodes]
+        shared = [
+            item["ID"] for item, name in zip(nodes, hostnames, strict=True) if hostnames.count(name) > 1
+        ]
+        names = [*sorted(set(hostnames)), *sorted(shared)]
         return ["self", *names] if command.name in ("ps", "inspect") else names
     if command.completes in ("secret", "config"):
         return [item["Spec"]["Name"] for item in Client(host).get(f"/{command.completes}s")]

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
 from swarmpy.manager.dispatcher.limiter import TickLimiter
@@ -57,10 +58,12 @@ class Dispatcher:
         clock: Clock,
         log: ReplicatedLog,
         prober: TcpProber,
+        own_instance: int = 0,
     ) -> None:
         self._submit, self._state, self._clock = submit, state, clock
         self._sessions: dict[str, Session] = {}
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
+        self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
         self._tables = TableCache(state)
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
@@ -150,13 +153,18 @@ class Dispatcher:
             raise RemoteError("Unavailable", "the cluster is still being initialised; try again")
         if hello.node_id not in self._state().nodes:
             raise RemoteError("NotFound", UNKNOWN_NODE)
+        await self.claims.check_session(channel.peer, hello.claim)
         now = self._clock.monotonic()
-        session = Session(hello.node_id, channel, now, networks=NetworkSync(started_at=now))
+        session = Session(
+            hello.node_id, channel, now, networks=NetworkSync(started_at=now), claim=hello.claim
+        )
         previous = self._sessions.get(hello.node_id)
         self._sessions[hello.node_id] = session
         try:
             await self._run_session(session, hello, previous)
         finally:
+            for number in list(session.pings):
+                session.end_ping(number, answered=False)
             if self._sessions.get(hello.node_id) is session:
                 del self._sessions[hello.node_id]
                 await self._heartbeats.observe(hello.node_id, NodeState.DISCONNECTED, "connection lost")
@@ -194,6 +202,8 @@ class Dispatcher:
                 if session.cluster is not None and message.interval == session.cluster.heartbeat_seconds:
                     session.period = message.interval * HEARTBEATS_PER_PERIOD
                 await session.send(m.StatusAck(number=0))  # lets the agent detect a dead leader
+            case m.Pong():
+                session.end_ping(message.number, answered=True)
             case m.Applied():
                 session.networks.acknowledge(message.seq)
                 if self._drains:

@@ -81,6 +81,31 @@ class Session:
     unreachable_peers: tuple[str, ...] = ()
     """Addresses of the nodes that this node cannot reach. Used only for logging."""
     send_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    claim: m.Claim | None = None
+    last_ping: int = 0
+    pings: dict[int, asyncio.Future[bool]] = field(default_factory=dict)
+    """The result of each unanswered ping, by number."""
+
+    @property
+    def instance(self) -> int | None:
+        """The agent's instance, or None for an older agent."""
+        return self.claim.instance if self.claim else None
+
+    async def ping(self, timeout: float) -> bool:
+        """Return whether the agent answers within `timeout` seconds. Returns early if the session ends."""
+        number = self.last_ping = self.last_ping + 1
+        answered = self.pings[number] = asyncio.get_running_loop().create_future()
+        try:
+            if self.channel.try_send(m.to_body(m.Ping(number=number))):
+                await asyncio.wait({answered}, timeout=timeout)
+            return answered.done() and answered.result()
+        finally:
+            self.pings.pop(number, None)
+
+    def end_ping(self, number: int, *, answered: bool) -> None:
+        """Deliver the result of a ping, unless it has timed out."""
+        if (result := self.pings.pop(number, None)) is not None:
+            result.set_result(answered)
 
     def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
         """Return the node's desired assignments by task ID."""

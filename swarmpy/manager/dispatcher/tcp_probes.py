@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from swarmpy.model.commands import AnyCommand, ObserveHostAlive, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Node
 from swarmpy.plan.liveness import should_probe
 from swarmpy.ports import RpcTransport
 from swarmpy.state.snapshot import ClusterState
@@ -63,13 +64,17 @@ class TcpProber:
         self._in_flight[task] = node_id
         task.add_done_callback(self._in_flight.pop)
 
+    async def is_host_up(self, node: Node, *, timeout: float) -> bool:
+        """Return whether a host answers at the node's address within `timeout` seconds. Commits nothing."""
+        return await self._transport.tcp_probe(node.status.address, node.listen_port, timeout=timeout)
+
     async def _probe(self, node_id: str) -> None:
         await self._rate_limit.acquire()
         asyncio.get_running_loop().call_later(PROBE_WINDOW, self._rate_limit.release)
         node = self._state().nodes.get(node_id)
         if node is None or node.status.state is NodeState.DOWN:
             return  # removed or marked down while rate-limited
-        if not await self._transport.tcp_probe(node.status.address, node.listen_port, timeout=PROBE_TIMEOUT):
+        if not await self.is_host_up(node, timeout=PROBE_TIMEOUT):
             return
         try:
             await self._submit(ObserveHostAlive(node=node_id))

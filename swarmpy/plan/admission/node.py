@@ -20,10 +20,10 @@ from swarmpy.model.commands import (
     UpdateNode,
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
-from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import features, host_usage
+from swarmpy.plan import duplicates, features, host_usage
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
@@ -31,7 +31,6 @@ from swarmpy.plan.liveness import RESTART_GRACE, extended_timeout
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
-MESSAGE_LEFT = "node left the swarm"
 MESSAGE_RESTARTING = "daemon is restarting"
 MESSAGE_SHUTTING_DOWN = "host is shutting down"
 ROLES = ("worker", "manager")
@@ -62,7 +61,8 @@ def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change]
     if command.role is Role.MANAGER:
         features.check_manager(state, node)
         _check_listen_port(state, node, "join with a different --listen-addr")
-    return [Put(node, f"joined with the {command.role.api_name} token")], Result(id=node.id)
+    joined = Put(node, f"joined with the {command.role.api_name} token")
+    return [joined, *duplicates.clear_notices(state, command.address)], Result(id=node.id)
 
 
 def _check_underlay(state: ClusterState, node_id: str, address: str) -> None:
@@ -211,9 +211,10 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
     unchanged = state is status.state
     grace_until = 0 if state is NodeState.READY else status.grace_until
     message = MESSAGE_RESTARTING if state is NodeState.DISCONNECTED and now < grace_until else command.message
+    is_notice = state is NodeState.READY and bool(message)
     new_status = NodeStatus(
         state=state,
-        message=status.message if unchanged else message,
+        message=status.message if unchanged and not is_notice else message,
         address=_resolve_address(cluster_state, node, command.address),
         since=status.since if unchanged else now - command.silent_ns,
         grace_until=grace_until,

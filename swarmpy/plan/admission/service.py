@@ -69,6 +69,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     service = _require_service(state, command.service)
     raw = normalise(parse_spec(command.spec))
     preserve_port_extensions(raw, service)
+    drop_stale_platforms(raw, service)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")
@@ -194,6 +195,18 @@ def preserve_port_extensions(raw: dict[str, Any], service: Service) -> None:
         for name, value in (("HostIP", previous.host_ip), ("Source", previous.source)):
             if value:
                 port.setdefault(name, value)
+
+
+def drop_stale_platforms(raw: dict[str, Any], service: Service) -> None:
+    """Remove platforms that were resolved for the previous image.
+
+    Docker's clients send them back with a new image that they did not resolve. Resolving also pins the
+    digest, so the platforms of a service whose image has none were set by hand and are kept.
+    """
+    old, new = service.view.task_template, convert_spec(ServiceSpec, raw).task_template
+    unpinned = "@" in old.container.image and "@" not in new.container.image
+    if unpinned and new.placement.platforms and new.placement.platforms == old.placement.platforms:
+        del raw["TaskTemplate"]["Placement"]["Platforms"]
 
 
 def _port_key(port: Port) -> tuple[object, ...]:

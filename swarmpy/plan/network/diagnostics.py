@@ -11,9 +11,8 @@ from functools import cached_property
 
 from swarmpy.model.dataplane import L2Endpoint
 from swarmpy.model.diagnostics import Finding, NodeReport, UnderlayPath
-from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network_tables import NetworkTable, digest
-from swarmpy.plan.admission.node import MESSAGE_LEFT
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.network import host_conflicts, tables

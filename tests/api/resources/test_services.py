@@ -137,7 +137,10 @@ async def test_references(rig: Rig) -> None:
         assert (await rig.call("GET", f"/services/{reference}"))[0] == 200, reference
     assert (await rig.call("DELETE", "/services/WEB"))[0] == 404, "what is not named is not removed"
     status, body = await rig.call("GET", "/nodes/node")
-    assert (status, body["message"]) == (400, "node node is ambiguous (3 matches found)")
+    assert status == 400
+    assert body["message"].startswith(
+        "node node is ambiguous (3 matches found): use one of the node IDs node"
+    )
     status, body = await rig.call("GET", "/nodes/nope")
     assert (status, body["message"]) == (404, "node nope not found")
 

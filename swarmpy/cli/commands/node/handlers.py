@@ -23,6 +23,8 @@ _HEADERS = {
     "SwarmpyVersion": "SWARMPY VERSION",
 }
 _DEFAULT_COLUMNS = ("_SHOWN", "Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion")
+_DUPLICATE_NOTICE = "a copy of this node"
+"""How the status message of a node that was cloned begins."""
 _VERSION_COLUMN = "SwarmpyVersion"
 """A swarmpy extension, omitted when no node reports it so that output against Docker Swarm matches
 Docker's.
@@ -77,6 +79,8 @@ def ls(parsed: ParsedArgs) -> int:
     for node in nodes if not quiet else ():
         if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
             warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))
+        if (message := (node.get("Status") or {}).get("Message", "")).startswith(_DUPLICATE_NOTICE):
+            warn(escape_control(f"Warning: node {node['Description']['Hostname']}: {message}"))
     return 0
 
 

@@ -42,6 +42,7 @@ def update(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     reference = parsed.args[0]
     service = client.get(f"/services/{path_segment(reference)}")
+    old_image = str(get_field(service["Spec"], f"{_CONTAINER}.Image") or "")
     query: dict[str, str] = {}
     headers: dict[str, str] = {}
     if parsed.get_bool("rollback"):
@@ -72,7 +73,13 @@ def update(parsed: ParsedArgs) -> int:
     if parsed.has("image"):
         from swarmpy.cli.image_registry import resolve_image
 
-        resolve_image(client, service["Spec"], auth, query_registry=not parsed.get_bool("no-resolve-image"))
+        resolve_image(
+            client,
+            service["Spec"],
+            auth,
+            query_registry=not parsed.get_bool("no-resolve-image"),
+            previous=old_image,
+        )
     send_update(client, service, query, headers)
     if parsed.has("image") and not service.get("JobStatus"):
         _warn_if_image_is_stale(before, service["Spec"])

@@ -163,7 +163,9 @@ def _pin_images(
     kept: set[str] = set()
     for spec in services:
         image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})
-        unchanged = old.get("Labels", {}).get(IMAGE_LABEL) == image
+        same_in_file = old.get("Labels", {}).get(IMAGE_LABEL) == image
+        # `service update --image` changes the image but not the label.
+        unchanged = same_in_file and image_registry.is_pinned_from(_container_spec(old)["Image"], image)
         if unchanged:
             kept.add(spec["Name"])
             _pin_image(

@@ -28,7 +28,9 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     stop_reason: str = ""
     """Why the agent is stopping a container that should run: it is unhealthy or lost a link."""
     unstartable_id: str = ""
-    """ID of a container that cannot be started because the Engine died mid-start. It is recreated once."""
+    """ID of a container that cannot be started and must be recreated; see `reconcile.after_error`."""
+    repairs: int = 0
+    """How often the task was prepared again because something had disappeared from the Engine."""
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
 

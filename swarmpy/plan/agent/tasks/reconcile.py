@@ -51,6 +51,8 @@ MAX_ERROR_LENGTH = 1000
 """Maximum characters in a task error. Engine errors can quote a whole command, and every status is stored."""
 MAX_HEALTH_OUTPUT = 200
 """Maximum characters of a failed health check's output in a task error."""
+MAX_REPAIRS = 3
+"""How often a task is prepared again. What is still missing after that was not just pruned."""
 
 
 def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
@@ -64,6 +66,25 @@ def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
     if existing.assigned.desired > assigned.desired:  # a new leader may lack the old one's last update
         assigned = msgspec.structs.replace(assigned, desired=existing.assigned.desired)
     return msgspec.structs.replace(existing, assigned=assigned, status=status, unassigned=False)
+
+
+def after_error(
+    local: LocalTask, action: Pull | Create | Start, error: str, *, missing: bool, conflict: bool
+) -> LocalTask:
+    """Return the task after the Engine refused `action`: failed, or set to be prepared again.
+
+    Until a container runs, `docker system prune` can remove it and its image, networks and volumes. That is
+    not the task's failure, so it is prepared again from the pull and uses no restart attempt. A container
+    that conflicts with itself, because the Engine died while starting it, is recreated once.
+    """
+    unstartable_id = action.container_id if isinstance(action, Start) else local.unstartable_id
+    if missing and not isinstance(action, Pull) and local.repairs < MAX_REPAIRS:
+        return msgspec.structs.replace(
+            local, prepared=False, unstartable_id=unstartable_id, repairs=local.repairs + 1
+        )
+    if conflict and isinstance(action, Start) and not local.unstartable_id:
+        return msgspec.structs.replace(local, unstartable_id=unstartable_id)
+    return msgspec.structs.replace(local, engine_error=error)
 
 
 def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
