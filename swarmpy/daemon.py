@@ -41,6 +41,7 @@ from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
+from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.listener import bind
@@ -92,6 +93,7 @@ class SystemDependencies:
         # commit or closes the open journal file.
         self._log_disks = (FileDisk(state_dir), FileDisk(state_dir))
         self.engine = DockerEngine(engine_url)
+        self.volumes = EngineVolumes(self.engine.client)
         self.sockets = ProcSockets()
         overlay = KernelOverlay()
         self.network = NetworkPorts(

@@ -25,7 +25,9 @@ from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
+from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.tasks.worker import Trigger, Worker
+from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
 from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.network_tables import encrypted_port
@@ -43,6 +45,7 @@ from swarmpy.ports import (
     RpcTransport,
     Sockets,
     TaskMounts,
+    Volumes,
 )
 
 logger = logging.getLogger(__name__)
@@ -164,6 +167,7 @@ class Agent:
         engine: Engine,
         sockets: Sockets,
         mounts: TaskMounts,
+        volumes: Volumes,
         transport: RpcTransport,
         disk: Disk,
         clock: NodeClock,
@@ -205,6 +209,8 @@ class Agent:
             state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status,
         )  # fmt: skip
+        self._volumes = VolumeStreams(volumes, engine)
+        self._streams = StreamServer(transport, self._volumes.handlers())
         self._logs = LogSender(transport, engine, self._worker)
 
     @property
@@ -270,6 +276,7 @@ class Agent:
             asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(_supervise(self._host.run), name="host-monitor"),
             asyncio.create_task(_supervise(self._network.host_ports.run), name="host-ports"),
+            asyncio.create_task(_supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
         ]
 
     @staticmethod
@@ -290,6 +297,7 @@ class Agent:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._mounts.close()
         await self._logs.stop()
+        await self._streams.stop()
         await self._reconciler.ports.driver.stop()
         await self._reconciler.ports.dns.stop()
         await self._reconciler.ports.prober.stop()
@@ -344,6 +352,8 @@ class Agent:
                 self._logs.subscribe(message)
             case m.LogsUnsubscribe():
                 self._logs.unsubscribe(message.subscription)
+            case m.StreamRequest():
+                self._streams.start(message)
             case m.DiagnoseRequest():
                 self._network.diagnostics.start(message)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar
 
 import msgspec
@@ -21,12 +21,14 @@ from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.roles import NOT_RAFT_MEMBER
 from swarmpy.manager.store import Store, Watcher
+from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import AnyCommand, Result, decode_command
 from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
 from swarmpy.model.ids import node_id_of, random_id
+from swarmpy.model.objects import Node
 from swarmpy.plan.explain import explain
 from swarmpy.ports import (
     Body,
@@ -39,6 +41,7 @@ from swarmpy.ports import (
     RaftRole,
     RemoteError,
     ReplicatedLog,
+    Stream,
     TaskLogFrame,
     TransportError,
 )
@@ -71,8 +74,9 @@ class ManagerControl:
         entropy: Entropy,
         broker: LogBroker,
         diagnostics: NetworkDiagnostics,
+        streams: StreamBroker,
     ) -> None:
-        self._log, self._store, self._writer = log, store, writer
+        self._log, self._store, self._writer, self._streams = log, store, writer, streams
         self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
 
     # ------------------------------------------------------------ ControlPlane
@@ -141,6 +145,10 @@ class ManagerControl:
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
         """Stream the merged logs of `tasks`."""
         return self._broker.read(tasks, query)
+
+    def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:
+        """Open a stream to a handler on the node's agent."""
+        return self._streams.open(node, kind, params)
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are placed where they are, or why they are not running."""

@@ -18,6 +18,7 @@ from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.store import Store
+from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m
 from swarmpy.model.commands import DaemonStopping, LeaveCluster
@@ -93,8 +94,9 @@ class Manager:
         notifier = AgentNotifier(lambda: self._dispatcher.sessions)
         self._broker = LogBroker(store, entropy, address, self.leader.call, notifier)
         self._diagnostics = NetworkDiagnostics(entropy, address, self.leader.call, notifier)
+        self._streams = StreamBroker(entropy, address, self.leader.call, notifier)
         self.control = ManagerControl(
-            log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics
+            log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
@@ -132,6 +134,7 @@ class Manager:
         on_call("control.submit", self._managers_only(self.control.serve_submit))
         on_call("control.join_raft", self._managers_only(self._original_only(self._roles.join_raft)))
         on_call("logs.subscribe", self._managers_only(self._broker.serve_subscribe))
+        on_call("stream.request", self._managers_only(self._streams.serve_request))
         on_call("net.examine", self._leader_only(self._diagnostics.serve_diagnose))
         on_call("net.told", self._leader_only(self._diagnostics.serve_sync_status))
         on_call("net.report", self._diagnostics.serve_report)
@@ -141,6 +144,7 @@ class Manager:
         on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
         on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
+        on_channel("stream.attach", self._streams.serve_attach)
         on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
 

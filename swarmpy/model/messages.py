@@ -243,6 +243,16 @@ class Ping(msgspec.Struct, frozen=True, kw_only=True, tag="ping"):
     number: int
 
 
+class StreamRequest(msgspec.Struct, frozen=True, kw_only=True, tag="stream"):
+    """Requests a stream of `kind`, to be opened to the manager at `address` as a `stream.attach` channel."""
+
+    stream: str
+    address: str
+    kind: str
+    params: dict[str, Any] = {}
+    """JSON values, whose meaning depends on `kind`."""
+
+
 class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     """Ends the session. `removed` means that the node is no longer a cluster member."""
 
@@ -262,6 +272,7 @@ LeaderMessage = (
     | LogsUnsubscribe
     | DiagnoseRequest
     | Ping
+    | StreamRequest
     | Goodbye
 )
 

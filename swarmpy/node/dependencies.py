@@ -21,6 +21,7 @@ from swarmpy.ports import (
     Sockets,
     StateMachine,
     TaskMounts,
+    Volumes,
 )
 
 
@@ -50,6 +51,10 @@ class NodeDependencies(Protocol):
     @property
     def engine(self) -> Engine:
         """The node's container engine."""
+
+    @property
+    def volumes(self) -> Volumes:
+        """The volumes of the node's container engine."""
 
     @property
     def sockets(self) -> Sockets:

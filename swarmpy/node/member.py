@@ -80,6 +80,7 @@ class ClusterMember:
             engine=deps.engine,
             sockets=deps.sockets,
             mounts=deps.make_mounts(record.node_id),
+            volumes=deps.volumes,
             transport=self._transport,
             disk=deps.disk,
             clock=deps.clock,

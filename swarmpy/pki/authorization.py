@@ -101,6 +101,7 @@ _ALL_RULES = (
     # because decoding a message blocks the leader.
     Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
+    Rule("stream.attach", "channel", _NODES, own_node=True),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
     # Managers only.
     Rule("raft", "channel", _MANAGERS, max_body=16 * MIB, max_reply=16 * MIB),
@@ -108,6 +109,7 @@ _ALL_RULES = (
     Rule("control.join_raft", "call", _MANAGERS, own_node=True, max_body=4 * KIB),
     Rule("logs.subscribe", "call", _MANAGERS, max_body=4 * MIB),
     Rule("logs.read", "channel", _MANAGERS, max_body=1 * MIB),
+    Rule("stream.request", "call", _MANAGERS, max_reply=1 * KIB),
     Rule("net.examine", "call", _MANAGERS, max_body=4 * MIB),
     Rule("net.told", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
     # The leader dials a new manager's advertised address to verify that it reaches that node.

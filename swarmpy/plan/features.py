@@ -37,6 +37,7 @@ class Feature:
 
 FILES = Feature("secrets and configs", 1)
 JOBS = Feature("jobs", 1)
+STREAMS = Feature("streams to nodes", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)

@@ -84,6 +84,7 @@ from swarmpy.ports.network import (
     SandboxWatcher,
 )
 from swarmpy.ports.sockets import HostSocket, Sockets
+from swarmpy.ports.streams import MAX_CHUNK_BYTES, Stream, StreamHandler
 from swarmpy.ports.system import Clock, Disk, Entropy, Instant, NodeClock
 from swarmpy.ports.transport import (
     Body,
@@ -95,8 +96,10 @@ from swarmpy.ports.transport import (
     RpcTransport,
     TransportError,
 )
+from swarmpy.ports.volumes import StagedVolume, VolumeError, Volumes
 
 __all__ = [
+    "MAX_CHUNK_BYTES",
     "AmbiguousError",
     "AttachRequest",
     "Balancer",
@@ -168,13 +171,18 @@ __all__ = [
     "SandboxWatcher",
     "SnapshotData",
     "Sockets",
+    "StagedVolume",
     "StateMachine",
+    "Stream",
+    "StreamHandler",
     "TaskLogFrame",
     "TaskMounts",
     "TransportError",
     "UnreadableEntryError",
     "VethPort",
     "VirtualService",
+    "VolumeError",
+    "Volumes",
 ]
 
 # Names that version 0.1.0 exported.

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
-from swarmpy.model.objects import Attachment, StandaloneContainer
+from swarmpy.model.objects import Attachment, Node, StandaloneContainer
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
+from swarmpy.ports.streams import Stream
+from swarmpy.ports.transport import Body
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -85,6 +88,9 @@ class ControlPlane(Protocol):
 
     def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
         """Stream the merged logs of `tasks` (full IDs). With `query.follow`, continues until closed."""
+
+    def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:
+        """Open a stream to the handler for `kind` on the node's agent, for the duration of the block."""
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are or are not scheduled; see plan/explain."""

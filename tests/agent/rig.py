@@ -26,6 +26,7 @@ from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import SimTransport
+from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage
 from swarmpy.sim.runtime.clock import SimClock, SimEntropy
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.network import SimNet
@@ -277,7 +278,7 @@ class AgentRig:
             disk=SimDisk(self.disk_state, self.process), clock=self.clock, entropy=SimEntropy(f"life {incarnation}"),
             managers=list(self.known_managers), on_cluster=lambda message: None, on_removed=on_removed,
             address=lambda: "10.0.0.9", network_ports=self.kernel.ports(self.process),
-            call_leader=self.call_leader,
+            call_leader=self.call_leader, volumes=SimVolumes(VolumeStorage(), self.dockerd),
         )  # fmt: skip
         await self.loop.spawn(self.process, self.agent.start(engine))
 

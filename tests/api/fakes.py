@@ -211,6 +211,9 @@ class FakeControl:
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         return self.held
 
+    def open_stream(self, node: Node, kind: str, params: Any) -> Any:
+        raise Unavailable(f"node {node.hostname} is not reachable: this cluster has no agents")
+
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         if state.service_named(reference) is None:
             raise NotFound(f"nothing is called {reference}")

@@ -41,6 +41,8 @@ _SCALARS_OF = {
 
 def values_of(kind: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for a model type, drawing every field of each struct recursively."""
+    if kind is Any:
+        return values_of(str | int | bool)
     if kind in _SCALARS_OF:
         return _SCALARS_OF[kind]
     origin, parts = get_origin(kind), get_args(kind)

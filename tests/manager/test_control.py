@@ -13,6 +13,7 @@ from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.store import Store
+from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import AnyCommand, CreateService, Result, decode_command
@@ -85,8 +86,9 @@ def control_over(log: LocalLog, store: Store, transport: object) -> ManagerContr
     leader = LeaderClient("m1", lambda: "m1:2377", log, transport, {})  # type: ignore[arg-type]  # only calls are made
     doctor = NetworkDiagnostics(CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
     broker = LogBroker(store, CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
+    streams = StreamBroker(CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
     return ManagerControl(
-        log, store, Writer(log, store, StepClock()), leader, CountingEntropy(), broker, doctor
+        log, store, Writer(log, store, StepClock()), leader, CountingEntropy(), broker, doctor, streams
     )
 
 

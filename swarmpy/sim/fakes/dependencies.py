@@ -31,6 +31,7 @@ from swarmpy.ports import (
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
+from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy
 
 LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
@@ -76,6 +77,7 @@ class SimDependencies:
         self.entropy = machine.make_entropy()
         self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
         self.engine = machine.make_engine()
+        self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

@@ -17,6 +17,7 @@ from swarmpy.sim.fakes.kernel import MTU, Kernel
 from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
+from swarmpy.sim.fakes.volumes import VolumeStorage
 from swarmpy.sim.runtime.clock import SimClock, SimEntropy
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop, SimStop
 from swarmpy.sim.runtime.network import SimNet
@@ -50,6 +51,7 @@ class SimMachine:
         self.clock = SimClock(lambda: sim.loop.now, skew=rng.randint(-(10**9), 10**9))
         self.storage = SimStorage(f"{sim.seed} disk {name}")
         self.dockerd = Dockerd(sim.loop, name, f"{sim.seed} engine {name}", self.clock, sim.trace)
+        self.volumes = VolumeStorage()
         self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host,
                              sim.report_crash)  # fmt: skip
         self.kernel.on_crash = self._crash_while_programming

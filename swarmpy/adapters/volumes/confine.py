@@ -1,0 +1,67 @@
+"""Runs a system program with access to one directory: `confine.py ro|rw DIRECTORY PROGRAM [ARGUMENT...]`.
+
+The program gets a mount namespace and a root directory that hold only DIRECTORY, as its working directory,
+and the system's programs and libraries, read-only. No path or link leads anywhere else.
+
+This is a script that imports only the standard library, so that it starts quickly.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+
+SYSTEM_DIRECTORIES = ("/usr", "/bin", "/lib", "/lib64")
+WORKING_DIRECTORY = "/volume"
+
+_CLONE_NEWNS = 0x20000
+_RDONLY, _NOSUID, _NODEV, _NOEXEC = 1, 2, 4, 8
+_REMOUNT, _BIND, _RECURSIVE, _SLAVE = 1 << 5, 1 << 12, 1 << 14, 1 << 19
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def _check(result: int, action: str) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), action)
+
+
+def _mount(source: str, target: str, flags: int, kind: bytes | None = None) -> None:
+    result = _libc.mount(os.fsencode(source), os.fsencode(target), kind, ctypes.c_ulong(flags), None)
+    _check(result, f"mount {target}")
+
+
+def _bind(source: str, target: str, flags: int) -> None:
+    os.mkdir(target)
+    _mount(source, target, _BIND)
+    _mount("", target, _BIND | _REMOUNT | _NOSUID | _NODEV | flags)
+
+
+def confine(directory: str, *, writable: bool) -> None:
+    """Confine this process to `directory`. Raises OSError."""
+    _check(_libc.unshare(_CLONE_NEWNS), "unshare")
+    _mount("", "/", _RECURSIVE | _SLAVE)  # the host's unmounts still propagate here, and nothing goes back
+    os.chdir(directory)  # "." still refers to it once the new root covers its path
+    root = directory
+    _mount("tmpfs", root, _NOSUID | _NODEV, b"tmpfs")
+    _bind(".", root + WORKING_DIRECTORY, _NOEXEC | (0 if writable else _RDONLY))
+    for path in SYSTEM_DIRECTORIES:
+        if os.path.isdir(path):
+            _bind(path, root + path, _RDONLY)
+    _mount("", root, _BIND | _REMOUNT | _NOSUID | _NODEV | _RDONLY)
+    os.chroot(root)
+    os.chdir(WORKING_DIRECTORY)
+
+
+def main(access: str, directory: str, *command: str) -> None:
+    """Replace this process with the confined command."""
+    try:
+        os.nice(max(0, -os.nice(0)))  # bulk work must not inherit the daemon's raised priority
+        confine(os.path.realpath(directory), writable=access == "rw")
+        os.execv(command[0], [os.path.basename(command[0]), *command[1:]])  # noqa: S606  a fixed program
+    except OSError as error:
+        sys.exit(f"cannot run {command[0]} confined to {directory}: {error}")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,154 @@
+"""`EngineVolumes`: the Engine's volumes, and atomic replacement of their content.
+
+Staging space is itself an Engine volume, with a label. That puts it on the right file system without adding
+anything unknown to the Engine's directory, and lets a later daemon find it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+import shutil
+from collections import defaultdict
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.volumes import files
+from swarmpy.model.volume_streams import LocalVolume, VolumeContainer
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import EngineError, StagedVolume, VolumeError
+
+logger = logging.getLogger(__name__)
+
+STAGING_LABEL = "io.swarmpy.staging"
+CLEANUP_TIMEOUT = 10.0
+"""Seconds for which the removal of a staging volume may delay an error report or the daemon's shutdown."""
+
+
+@contextmanager
+def _volume_errors(action: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise VolumeError(f"cannot {action}: {error.strerror}") from error
+
+
+async def _create(client: DockerClient, name: str, labels: Mapping[str, str]) -> Path:
+    """Create a local volume unless it exists, and return its directory."""
+    body = {"Name": name, "Driver": "local", "Labels": dict(labels)}
+    return Path((await client.request("POST", "/volumes/create", body=body))["Mountpoint"])
+
+
+class _Staging:
+    """Implements `StagedVolume` in the directory of a staging volume."""
+
+    def __init__(self, client: DockerClient, directory: Path) -> None:
+        self._client, self._directory = client, directory
+
+    async def extract(self, archive: AsyncIterator[bytes]) -> None:
+        await files.extract(archive, self._directory)
+
+    async def commit(self, name: str, labels: Mapping[str, str], *, overwrite: bool) -> None:
+        target = await _create(self._client, name, labels)
+        with _volume_errors(f"replace the content of volume {name}"):
+            await asyncio.to_thread(files.replace_directory, self._directory, target, overwrite=overwrite)
+
+
+class EngineVolumes:
+    """Implements `Volumes`. The daemon must see the Engine's directory at the same path as the Engine."""
+
+    def __init__(self, client: DockerClient) -> None:
+        self._client = client
+        self._staging: set[str] = set()
+        """The staging volumes of imports in progress."""
+
+    async def find(self, name: str = "") -> list[LocalVolume]:
+        """Return the volume `name`, or all volumes. Staging volumes are left out."""
+        listed = [item for item in await self._list() if STAGING_LABEL not in (item.get("Labels") or {})]
+        containers = await self._containers_by_volume()
+        return [
+            LocalVolume(
+                name=item["Name"],
+                driver=item["Driver"],
+                on_disk=item["Driver"] == "local" and "device" not in (item.get("Options") or {}),
+                mountpoint=item.get("Mountpoint", ""),
+                created_at=item.get("CreatedAt", ""),
+                labels=item.get("Labels") or {},
+                containers=tuple(containers[item["Name"]]),
+            )
+            for item in listed
+            if name in ("", item["Name"])
+        ]
+
+    async def _list(self, **filters: list[str]) -> list[Mapping[str, Any]]:
+        reply = await self._client.request("GET", "/volumes", query={"filters": json.dumps(filters)})
+        return reply.get("Volumes") or []
+
+    async def _containers_by_volume(self) -> defaultdict[str, list[VolumeContainer]]:
+        found = defaultdict[str, list[VolumeContainer]](list)
+        for item in await self._client.request("GET", "/containers/json", query={"all": 1}):
+            container = VolumeContainer(
+                id=item["Id"],
+                name=(item.get("Names") or [item["Id"]])[0].lstrip("/"),
+                running=item["State"] in ("running", "paused", "restarting"),
+                task_id=(item.get("Labels") or {}).get(TASK_LABEL, ""),
+            )
+            for name in {mount.get("Name", "") for mount in item.get("Mounts") or ()}:
+                found[name].append(container)
+        return found
+
+    async def size(self, volume: LocalVolume) -> int:
+        """Return the bytes of disk space that the volume uses."""
+        return await files.disk_usage(Path(volume.mountpoint))
+
+    async def is_empty(self, volume: LocalVolume) -> bool:
+        """Return whether the volume has no files."""
+        with _volume_errors(f"read volume {volume.name}"):
+            return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
+
+    async def remove(self, name: str) -> None:
+        """Remove a volume. Deleting its files can take long."""
+        await self._client.request("DELETE", f"/volumes/{quote(name, safe='')}", read_timeout=None, slow=True)
+
+    def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
+        """Yield the volume's files as a tar archive."""
+        return files.archive(Path(volume.mountpoint))
+
+    @asynccontextmanager
+    async def stage(self, size: int) -> AsyncIterator[StagedVolume]:
+        """Create a staging volume, and remove it after the block with whatever it then holds."""
+        name = f"swarmpy-staging-{secrets.token_hex(8)}"
+        self._staging.add(name)
+        try:
+            directory = await _create(self._client, name, {STAGING_LABEL: ""})
+            with _volume_errors("access the Engine's volume directory"):
+                free = shutil.disk_usage(directory).free
+            if free < size:
+                raise VolumeError(
+                    f"the volume needs {size >> 20:,} MiB and the disk has {free >> 20:,}: free some space"
+                )
+            yield _Staging(self._client, directory)
+        finally:
+            self._staging.discard(name)
+            await self._remove_staging(name)
+
+    async def _remove_staging(self, name: str) -> None:
+        try:
+            with suppress(TimeoutError):  # the request continues
+                await asyncio.wait_for(self.remove(name), CLEANUP_TIMEOUT)
+        except EngineError as error:
+            if not error.missing:
+                logger.warning("cannot remove staging volume: volume=%s error=%s", name, error)
+
+    async def remove_abandoned(self) -> None:
+        """Remove the staging volumes that no import in progress uses."""
+        for item in await self._list(label=[STAGING_LABEL]):
+            if item["Name"] not in self._staging:
+                await self.remove(item["Name"])
+                logger.info("abandoned staging volume removed: volume=%s", item["Name"])

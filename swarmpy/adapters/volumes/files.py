@@ -1,0 +1,187 @@
+"""A directory's files as a tar archive, written and extracted by a confined GNU tar, and their durability.
+
+Python's tarfile writes neither sparse files nor extended attributes, and would compete for the interpreter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import re
+import shutil
+import sys
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from swarmpy.adapters.volumes import confine
+from swarmpy.ports import MAX_CHUNK_BYTES, VolumeError
+
+_COMMON = (
+    "--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--blocking-factor=128",
+    "--warning=no-timestamp", "--warning=no-unknown-keyword", "--warning=no-file-ignored",
+)  # fmt: skip
+_CREATE = ("--create", *_COMMON, "--format=posix", "--sparse", "--pax-option=delete=atime,delete=ctime", ".")
+_EXTRACT = ("--extract", *_COMMON, "--same-owner", "--same-permissions", "--block-number")
+_END_MARKER = b"** Block of NULs **"
+"""What --block-number prints at a proper end. Otherwise tar accepts an archive cut off between two files."""
+_FAILURE = re.compile(rb": (Cannot|Wrote only) ")
+"""Marks a failure to process a file. tar would carry on, and for an extended attribute even exit with 0."""
+_HINTS = {
+    "changed as we read|removed before we read|shrank by": "use --stop for a volume that is being written to",
+    "Wrote only|No space left": "the disk is full: free some space",
+    "is compressed": "decompress it first",
+    "unrecognized option": "install GNU tar 1.27 or later",
+}
+"""Advice for errors, by pattern."""
+_MAX_MESSAGE_BYTES = 600
+_PATH = "/usr/local/bin:/usr/bin:/bin"
+_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class _Child:
+    """A child process with pipes, whose error output is collected."""
+
+    def __init__(self, process: asyncio.subprocess.Process, *, strict: bool) -> None:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._process, self._strict = process, strict
+        self.stdin, self.stdout = process.stdin, process.stdout
+        self._errors, self._failed = b"", False
+        self._collector = asyncio.create_task(self._collect_errors())
+
+    async def _collect_errors(self) -> None:
+        assert self._process.stderr is not None
+        while data := await self._process.stderr.read(MAX_CHUNK_BYTES):
+            if not self._failed:
+                text = self._errors + data
+                self._errors = text[-_MAX_MESSAGE_BYTES:]
+                if self._strict and _FAILURE.search(text):
+                    self._failed = True
+                    self._kill()
+
+    def _kill(self) -> None:
+        with suppress(ProcessLookupError):
+            self._process.kill()
+
+    async def write(self, data: bytes) -> bool:
+        """Write to the process, and return whether it is still reading."""
+        if self.stdin.is_closing():
+            return False
+        with suppress(ConnectionError):
+            self.stdin.write(data)
+            await self.stdin.drain()
+            return True
+        return False
+
+    async def failure(self) -> str:
+        """Wait for the process to exit, and return its error message, or "" if it succeeded."""
+        status = await self._process.wait()
+        await asyncio.wait([self._collector])
+        if not (status or self._failed):
+            return ""
+        lines = self._errors.decode(errors="replace").splitlines()
+        lines = [line for line in lines if not re.search("Exiting with failure|exiting now", line)]
+        hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, "".join(lines))]
+        return "; ".join(lines + hints) or f"exit status {status}"
+
+    async def close(self) -> None:
+        """Kill the process if it is still running, and wait until it is gone."""
+        self._kill()
+        self.stdin.close()
+        while await self.stdout.read(MAX_CHUNK_BYTES):  # `wait` also waits for the pipes to close
+            pass
+        await self.failure()
+
+
+@asynccontextmanager
+async def _run(
+    directory: Path, program: str, *arguments: str, writable: bool = False, strict: bool = True
+) -> AsyncIterator[_Child]:
+    """Run `program` confined to `directory`. With `strict`, its first failure with a file ends it."""
+    path = shutil.which(program, path=_PATH)
+    if path is None:
+        raise VolumeError(f"{program} is not installed: install GNU tar and coreutils")
+    pipe, access = asyncio.subprocess.PIPE, "rw" if writable else "ro"
+    try:
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-I", "-S", confine.__file__, access, directory, path, *arguments,
+            stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}, limit=MAX_CHUNK_BYTES,
+        )  # fmt: skip
+    except OSError as error:
+        raise VolumeError(f"cannot start {program}: {error}") from error
+    child = _Child(process, strict=strict)
+    try:
+        yield child
+    finally:
+        await child.close()
+
+
+async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
+    """Yield the directory's content as a tar archive. Raises VolumeError, possibly after the last chunk."""
+    async with _run(directory, "tar", *_CREATE) as tar:
+        while data := await tar.stdout.read(MAX_CHUNK_BYTES):
+            yield data
+        if failure := await tar.failure():
+            raise VolumeError(f"cannot read the volume: {failure}")
+
+
+async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
+    """Extract a tar archive into `directory` and flush it to disk. Raises VolumeError."""
+    async with _run(directory, "tar", *_EXTRACT, writable=True) as tar:
+        async for data in chunks:
+            if not await tar.write(data) and await tar.failure():  # success: only padding is left
+                break
+        tar.stdin.close()
+        output = await tar.stdout.read()
+        if failure := await tar.failure():
+            raise VolumeError(f"cannot extract the archive: {failure}")
+    if _END_MARKER not in output:
+        raise VolumeError("cannot extract the archive: it is truncated, or not a tar archive")
+    try:
+        await asyncio.to_thread(_sync_file_system, directory)
+    except OSError as error:
+        raise VolumeError(f"cannot write the files to disk: {error.strerror}") from error
+
+
+async def disk_usage(directory: Path) -> int:
+    """Return the bytes of disk space that the directory uses. Raises VolumeError."""
+    async with _run(directory, "du", "--summarize", "--block-size=1", ".", strict=False) as du:
+        total = (await du.stdout.read()).partition(b"\t")[0]
+        if not total.isdigit():  # du also fails if a file vanishes meanwhile, but still prints the total
+            raise VolumeError(f"cannot measure the volume: {await du.failure()}")
+        return int(total)
+
+
+def is_empty(directory: Path) -> bool:
+    """Return whether the directory has no entries. Raises OSError."""
+    with os.scandir(directory) as entries:
+        return next(entries, None) is None
+
+
+def replace_directory(source: Path, target: Path, *, overwrite: bool) -> None:
+    """Move `source` to `target`, atomically and durably. Blocks, and raises OSError.
+
+    With `overwrite`, the previous content ends up in `source`. Otherwise `target` must be empty.
+    """
+    if overwrite:
+        _check(_libc.renameat2(_AT_FDCWD, bytes(source), _AT_FDCWD, bytes(target), _RENAME_EXCHANGE))
+    else:
+        source.rename(target)
+    _sync_file_system(target)
+
+
+def _sync_file_system(directory: Path) -> None:
+    """Flush the whole file system, which is much faster than an fsync of each of many files."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        _check(_libc.syncfs(descriptor))
+    finally:
+        os.close(descriptor)
+
+
+def _check(result: int) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

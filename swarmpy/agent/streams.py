@@ -1,0 +1,85 @@
+"""The agent's end of streams: dials the requesting manager and runs the handler for the stream's kind."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+
+from swarmpy import __version__
+from swarmpy.model.errors import ClusterError, Internal, Unavailable, Unimplemented
+from swarmpy.model.messages import StreamRequest
+from swarmpy.ports import Channel, RemoteError, RpcTransport, StreamHandler, TransportError
+
+logger = logging.getLogger(__name__)
+
+MAX_STREAMS = 64
+"""Maximum concurrent streams. Each uses a connection, and possibly a child process."""
+LINGER_TIMEOUT = 60.0
+"""Seconds that a stream stays open after its handler has ended."""
+
+
+async def _linger(channel: Channel) -> None:
+    """Give the manager time to close first, since closing discards what a slow connection has not sent.
+
+    A manager that is still sending has not noticed the end of the stream, so any message ends the wait.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LINGER_TIMEOUT):
+            await channel.recv()
+
+
+class StreamServer:
+    """Serves stream requests, each in its own asyncio task. `handlers` are keyed by kind."""
+
+    def __init__(self, transport: RpcTransport, handlers: Mapping[str, StreamHandler]) -> None:
+        self._transport, self._handlers = transport, handlers
+        self._streams: dict[str, asyncio.Task[None]] = {}
+
+    def start(self, request: StreamRequest) -> None:
+        """Start serving a request, unless it is already being served."""
+        if request.stream not in self._streams:
+            serving = self._serve(request, busy=len(self._streams) >= MAX_STREAMS)
+            task = self._streams[request.stream] = asyncio.create_task(serving, name="stream")
+            task.add_done_callback(lambda _: self._streams.pop(request.stream))
+
+    async def stop(self) -> None:
+        """Cancel all streams and wait for them to end."""
+        tasks = list(self._streams.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _serve(self, request: StreamRequest, *, busy: bool) -> None:
+        try:
+            channel = await self._transport.open(request.address, "stream.attach", {"stream": request.stream})
+            try:
+                await channel.recv()  # the manager's confirmation: no handler runs for an abandoned request
+                if error := await self._run_handler(channel, request, busy=busy):
+                    await channel.send({"error": error.message, "code": type(error).__name__})
+                await _linger(channel)
+            finally:
+                await channel.close()
+        except (TransportError, RemoteError) as error:
+            logger.debug("stream ended: kind=%s manager=%s reason=%s", request.kind, request.address, error)
+
+    async def _run_handler(
+        self, channel: Channel, request: StreamRequest, *, busy: bool
+    ) -> ClusterError | None:
+        """Run the handler and return its error, if any. Raises TransportError."""
+        handler = self._handlers.get(request.kind)
+        if handler is None:
+            return Unimplemented(f"swarmpy {__version__} does not support {request.kind}: upgrade the node")
+        if busy:
+            return Unavailable(f"{MAX_STREAMS} streams are already open: try again later")
+        try:
+            await handler(channel, request.params)
+        except ClusterError as error:
+            return error
+        except TransportError:
+            raise
+        except Exception:
+            logger.exception("stream handler failed: kind=%s", request.kind)
+            return Internal("internal error in swarmpy: see that node's daemon log for details")
+        return None

@@ -1,0 +1,142 @@
+"""Stream handlers that list, remove, export and import this node's volumes (model/volume_streams.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.model import volume_streams as vs
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.ports import (
+    Body,
+    Channel,
+    Engine,
+    EngineError,
+    EngineUnavailableError,
+    StreamHandler,
+    VolumeError,
+    Volumes,
+)
+
+logger = logging.getLogger(__name__)
+
+SIZE_TIMEOUT = 10.0
+"""Seconds for measuring the volumes of one listing. The rest are listed without a size."""
+CLEANUP_RETRY_INTERVAL = 5.0
+"""Seconds between attempts to remove abandoned staging space. At boot, the Engine starts later."""
+
+
+class VolumeStreams:
+    """Serves the volume streams of one node."""
+
+    def __init__(self, volumes: Volumes, engine: Engine) -> None:
+        self._volumes, self._engine = volumes, engine
+
+    def handlers(self) -> dict[str, StreamHandler]:
+        """Return the handlers by stream kind."""
+        kinds = {
+            vs.LIST: self._list,
+            vs.REMOVE: self._remove,
+            vs.EXPORT: self._export,
+            vs.IMPORT: self._import,
+        }
+        return {kind: _with_cluster_errors(handler) for kind, handler in kinds.items()}
+
+    async def remove_abandoned(self) -> None:
+        """Remove what interrupted imports left behind, retrying until that succeeds."""
+        while True:
+            try:
+                return await self._volumes.remove_abandoned()
+            except (EngineError, VolumeError) as error:
+                logger.debug("cannot remove abandoned staging volumes, retrying: error=%s", error)
+            await asyncio.sleep(CLEANUP_RETRY_INTERVAL)
+
+    async def _list(self, channel: Channel, body: Body) -> None:
+        params = msgspec.convert(body, vs.ListParams)
+        volumes = await self._volumes.find(params.name)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SIZE_TIMEOUT):
+                for index, volume in enumerate(volumes):
+                    if params.sizes and volume.on_disk:
+                        with suppress(VolumeError):  # removed meanwhile
+                            volumes[index] = replace(volume, size=await self._volumes.size(volume))
+        for volume in volumes:
+            await channel.send({"volume": msgspec.to_builtins(volume)})
+        await channel.send({"end": True})
+
+    async def _remove(self, channel: Channel, body: Body) -> None:
+        """Remove a volume, and first the containers of finished tasks, which would keep it in use."""
+        volume = await self._get(msgspec.convert(body, vs.VolumeParams).name)
+        if users := [item.name for item in volume.containers if item.running or not item.task_id]:
+            raise FailedPrecondition(
+                f"volume {volume.name} is in use by container {', '.join(users)}: remove that first"
+            )
+        for container in volume.containers:
+            await self._engine.remove(container.id)
+        await self._volumes.remove(volume.name)
+        logger.info("volume removed: volume=%s", volume.name)
+        await channel.send({"end": True})
+
+    async def _export(self, channel: Channel, body: Body) -> None:
+        params, checksum = msgspec.convert(body, vs.VolumeParams), vs.Checksum()
+        volume = await self._get(params.name)
+        vs.check_access(volume, idle=params.idle)
+        async with aclosing(self._volumes.archive(volume)) as archive:
+            async for data in archive:
+                checksum.update(data)
+                await channel.send({"data": data})
+        vs.check_access(await self._get(params.name), idle=params.idle)
+        await channel.send({"end": msgspec.to_builtins(checksum)})
+
+    async def _import(self, channel: Channel, body: Body) -> None:
+        params = msgspec.convert(body, vs.ImportParams)
+        await self._check_target(params, idle=False)  # the manager stops tasks only for the commit
+        async with self._volumes.stage(params.size) as staged:
+            await channel.send({"ready": True})
+            await staged.extract(_receive_archive(channel))
+            await channel.send({"staged": True})
+            if not (await channel.recv()).get("commit"):
+                return
+            await self._check_target(params, idle=True)
+            await staged.commit(params.name, params.labels, overwrite=params.overwrite)
+            logger.info("volume imported: volume=%s", params.name)
+            await channel.send({"end": True})  # before the cleanup, which may delete much old data
+
+    async def _check_target(self, params: vs.ImportParams, *, idle: bool) -> None:
+        for volume in await self._volumes.find(params.name):
+            vs.check_access(volume, idle=idle)
+            if not params.overwrite and not await self._volumes.is_empty(volume):
+                raise AlreadyExists(f"volume {volume.name} already has data: use --overwrite to replace it")
+
+    async def _get(self, name: str) -> vs.LocalVolume:
+        found = await self._volumes.find(name) if name else []
+        if not found:
+            raise NotFound(f"volume {name} not found")
+        return found[0]
+
+
+async def _receive_archive(channel: Channel) -> AsyncIterator[bytes]:
+    """Yield an archive's chunks, and at its end verify the sender's checksum."""
+    checksum = vs.Checksum()
+    while "end" not in (message := await channel.recv()):
+        checksum.update(message["data"])
+        yield message["data"]
+    if msgspec.convert(message["end"], vs.Checksum) != checksum:
+        raise Unavailable("the archive was corrupted in transit: try again")
+
+
+def _with_cluster_errors(handler: StreamHandler) -> StreamHandler:
+    async def serve(channel: Channel, params: Body) -> None:
+        try:
+            await handler(channel, params)
+        except EngineUnavailableError as error:
+            raise Unavailable(str(error)) from None
+        except (EngineError, VolumeError) as error:
+            raise FailedPrecondition(str(error)) from None
+
+    return serve

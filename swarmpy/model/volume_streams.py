@@ -1,0 +1,93 @@
+"""The stream kinds for node-local volumes, and their messages.
+
+| Kind | Parameters | Messages from the agent (<) and from the manager (>) |
+|---|---|---|
+| `LIST` | `ListParams` | < a `LocalVolume` as `volume`, for each; < `end` |
+| `REMOVE` | `VolumeParams` | < `end` |
+| `EXPORT` | `VolumeParams` | < `data`, repeatedly; < `end` with a `Checksum` |
+| `IMPORT` | `ImportParams` | < `ready`; > `data`, repeatedly; > `end` with a `Checksum`; < `staged`; |
+| | | > `commit`; < `end` |
+
+An import that ends before `commit` changes nothing.
+"""
+
+from __future__ import annotations
+
+import google_crc32c
+import msgspec
+
+from swarmpy.model.errors import FailedPrecondition
+
+LIST, REMOVE, EXPORT, IMPORT = "volume.list", "volume.remove", "volume.export", "volume.import"
+
+
+class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):
+    """A container that mounts a volume. `task_id` is "" for a standalone container."""
+
+    id: str
+    name: str
+    running: bool
+    task_id: str = ""
+
+
+class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume in a node's Engine."""
+
+    name: str
+    driver: str = "local"
+    on_disk: bool = True
+    """Whether its data is in `mountpoint`. It is elsewhere for a plugin's volume, or one with a device."""
+    mountpoint: str = ""
+    created_at: str = ""
+    labels: dict[str, str] = {}
+    containers: tuple[VolumeContainer, ...] = ()
+    size: int | None = None
+    """Bytes of disk space used, or None if that was not measured."""
+
+
+def check_access(volume: LocalVolume, *, idle: bool = False) -> None:
+    """Raise FailedPrecondition if the volume cannot be copied or, with `idle`, a running container has it."""
+    if not volume.on_disk:
+        raise FailedPrecondition(
+            f"volume {volume.name} uses a volume plugin or a device, so its data is not in the Engine's "
+            "directory: copy it with the tools of that storage"
+        )
+    if idle and (users := [item.name for item in volume.containers if item.running]):
+        raise FailedPrecondition(
+            f"volume {volume.name} is in use by running container {', '.join(users)}: stop that first"
+        )
+
+
+class ListParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects the volume `name`, or all if it is empty."""
+
+    name: str = ""
+    sizes: bool = False
+
+
+class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects a volume. With `idle`, an export fails if a running container uses it."""
+
+    name: str
+    idle: bool = False
+
+
+class ImportParams(msgspec.Struct, frozen=True, kw_only=True):
+    """The target of an import. `labels` apply if the volume is created; `size` is the disk space needed."""
+
+    name: str
+    overwrite: bool = False
+    labels: dict[str, str] = {}
+    size: int = 0
+
+
+class Checksum(msgspec.Struct):
+    """The length and CRC-32C of an archive."""
+
+    size: int = 0
+    crc: int = 0
+
+    def update(self, data: bytes) -> None:
+        """Add the next part of the archive."""
+        self.size += len(data)
+        self.crc = google_crc32c.extend(self.crc, data)

@@ -1,0 +1,123 @@
+"""Simulated `ports.Volumes`. A volume's content is one byte string, which is also its archive."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from swarmpy.model.volume_streams import LocalVolume, VolumeContainer
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import MAX_CHUNK_BYTES, EngineError, StagedVolume, VolumeError
+from swarmpy.sim.fakes.containers import Container
+from swarmpy.sim.fakes.dockerd import Dockerd
+
+BYTES_PER_SECOND = 1 << 20
+"""The speed at which volumes are read."""
+
+
+def mounted_volumes(container: Container) -> list[str]:
+    """Return the names of the volumes that a container mounts."""
+    mounts = (container.config.get("HostConfig") or {}).get("Mounts") or ()
+    return [mount["Source"] for mount in mounts if mount.get("Type") == "volume" and mount.get("Source")]
+
+
+@dataclass(slots=True)
+class VolumeStorage:
+    """One machine's volumes, which outlive its processes."""
+
+    content: dict[str, bytes] = field(default_factory=dict)
+    labels: dict[str, dict[str, str]] = field(default_factory=dict)
+    staging: list[_Staging] = field(default_factory=list)
+    free_bytes: int = 1 << 40
+
+
+@dataclass(slots=True, eq=False)
+class _Staging:
+    storage: VolumeStorage
+    owner: SimVolumes
+    data: bytes = b""
+
+    async def extract(self, archive: AsyncIterator[bytes]) -> None:
+        async for chunk in archive:
+            self.data += chunk
+            if len(self.data) > self.storage.free_bytes:
+                raise VolumeError("cannot extract the archive: No space left on device")
+
+    async def commit(self, name: str, labels: Mapping[str, str], *, overwrite: bool) -> None:
+        if self.storage.content.get(name) and not overwrite:
+            raise VolumeError(f"cannot replace the content of volume {name}: Directory not empty")
+        self.storage.labels.setdefault(name, dict(labels))
+        self.storage.content[name] = self.data
+
+
+class SimVolumes:
+    """One process's access to the volumes in `storage`."""
+
+    def __init__(self, storage: VolumeStorage, dockerd: Dockerd) -> None:
+        self._storage, self._dockerd = storage, dockerd
+
+    async def find(self, name: str = "") -> list[LocalVolume]:
+        """Return the volume `name`, or all volumes. As in Docker, mounting a volume creates it."""
+        for container in self._dockerd.containers.values():
+            for mounted in mounted_volumes(container):
+                self._storage.content.setdefault(mounted, b"")
+        return [
+            LocalVolume(name=key, labels=self._storage.labels.get(key, {}), containers=self._containers(key))
+            for key in sorted(self._storage.content)
+            if name in ("", key)
+        ]
+
+    def _containers(self, name: str) -> tuple[VolumeContainer, ...]:
+        return tuple(
+            VolumeContainer(
+                id=item.id,
+                name=item.name,
+                running=item.state == "running",
+                task_id=item.labels.get(TASK_LABEL, ""),
+            )
+            for item in self._dockerd.containers.values()
+            if name in mounted_volumes(item)
+        )
+
+    async def size(self, volume: LocalVolume) -> int:
+        """Return the length of the volume's content."""
+        return len(self._storage.content[volume.name])
+
+    async def is_empty(self, volume: LocalVolume) -> bool:
+        """Return whether the volume has no content."""
+        return not self._storage.content[volume.name]
+
+    async def remove(self, name: str) -> None:
+        """Remove a volume that no container refers to."""
+        if self._containers(name):
+            raise EngineError(f"remove {name}: volume is in use", conflict=True)
+        if self._storage.content.pop(name, None) is None:
+            raise EngineError(f"get {name}: no such volume", missing=True)
+        self._storage.labels.pop(name, None)
+
+    async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
+        """Yield the volume's content at `BYTES_PER_SECOND`."""
+        content = self._storage.content[volume.name]
+        for start in range(0, len(content), MAX_CHUNK_BYTES):
+            chunk = content[start : start + MAX_CHUNK_BYTES]
+            await asyncio.sleep(len(chunk) / BYTES_PER_SECOND)
+            yield chunk
+
+    @asynccontextmanager
+    async def stage(self, size: int) -> AsyncIterator[StagedVolume]:
+        """Create staging space, which a killed process leaves behind."""
+        if size > self._storage.free_bytes:
+            raise VolumeError(f"the volume needs {size} bytes, which are not free: free some space")
+        staging = _Staging(self._storage, self)
+        self._storage.staging.append(staging)
+        try:
+            yield staging
+        finally:
+            if staging in self._storage.staging:
+                self._storage.staging.remove(staging)
+
+    async def remove_abandoned(self) -> None:
+        """Remove the staging space of earlier processes."""
+        self._storage.staging[:] = [item for item in self._storage.staging if item.owner is self]

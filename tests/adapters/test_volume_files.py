@@ -1,0 +1,189 @@
+"""Archiving and extracting real files with the confined GNU tar."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gzip
+import io
+import os
+import stat
+import struct
+import subprocess
+import sys
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.volumes import files
+from swarmpy.ports import MAX_CHUNK_BYTES, VolumeError
+
+pytestmark = pytest.mark.root
+
+CAP_NET_BIND_SERVICE = struct.pack("<5I", 0x2000001, 1 << 10, 0, 0, 0)
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    (tmp_path / "source").mkdir()
+    return tmp_path / "source"
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    (tmp_path / "target").mkdir()
+    return tmp_path / "target"
+
+
+async def chunks(data: bytes) -> AsyncIterator[bytes]:
+    for start in range(0, len(data), MAX_CHUNK_BYTES):
+        yield data[start : start + MAX_CHUNK_BYTES]
+
+
+def make_archive(*members: tuple[str, bytes, str | bytes]) -> bytes:
+    """Build an archive from (name, type, link target or content)."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for name, kind, value in members:
+            entry = tarfile.TarInfo(name)
+            entry.type, entry.mode = kind, 0o777
+            if isinstance(value, str):
+                entry.linkname = value
+                tar.addfile(entry)
+            else:
+                entry.size = len(value)
+                tar.addfile(entry, io.BytesIO(value))
+    return buffer.getvalue()
+
+
+def describe(root: Path) -> dict[str, object]:
+    found: dict[str, object] = {}
+    for path in (root, *root.rglob("*")):
+        info = path.lstat()
+        names = os.listxattr(path, follow_symlinks=False)
+        xattrs = {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
+        content = path.read_bytes() if stat.S_ISREG(info.st_mode) else path.is_symlink() and path.readlink()
+        metadata = (info.st_mode, info.st_uid, info.st_gid, info.st_nlink, info.st_mtime_ns)
+        found[str(path.relative_to(root))] = (metadata, xattrs, content)
+    return found
+
+
+async def test_round_trip_keeps_content_and_metadata(source: Path, target: Path) -> None:
+    (source / "dir").mkdir()
+    for name in ("dir/data", "program", os.fsdecode(b"-not\nutf8 \xff: Cannot be"), "long" * 60):
+        (source / name).write_bytes(os.urandom(MAX_CHUNK_BYTES + 1))
+    os.link(source / "dir/data", source / "hard")
+    (source / "relative").symlink_to("dir/data")
+    (source / "absolute").symlink_to("/no/such/file")
+    os.mkfifo(source / "fifo")
+    with (source / "sparse").open("wb") as file:
+        file.seek(16 << 20)
+        file.write(b"end")
+    for name, mode in ((".", 0o700), ("dir", 0o2750), ("program", 0o4755), ("hard", 0o400)):
+        os.chown(source / name, 999, 70000)
+        (source / name).chmod(mode)
+    os.lchown(source / "absolute", 5, 6)
+    for name in (".", "dir", "dir/data"):
+        os.setxattr(source / name, "user.note", b"\0binary\n")
+    os.setxattr(source / "program", "security.capability", CAP_NET_BIND_SERVICE)
+
+    await files.extract(files.archive(source), target)
+
+    assert describe(target) == describe(source)
+    assert (target / "hard").samefile(target / "dir/data")
+    assert 1 << 20 < await files.disk_usage(target) < 2 << 20, "the sparse file has its hole"
+
+
+async def test_archives_are_ordinary_tar(source: Path, target: Path) -> None:
+    (source / "file").write_text("ours")
+    data = b"".join([chunk async for chunk in files.archive(source)])
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
+        assert tar.getnames() == [".", "./file"]
+    padded = make_archive(("file", tarfile.REGTYPE, b"theirs")) + bytes(4 << 20)
+    await files.extract(chunks(padded), target)
+    assert (target / "file").read_text() == "theirs"
+
+
+async def test_archive_cannot_write_outside(source: Path, target: Path) -> None:
+    """`source` stands for everything outside the volume."""
+    victim = source / "file"
+    victim.write_text("unchanged")
+    before = describe(source)
+    file, symlink, link = tarfile.REGTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE
+    for members in (
+        [("../source/file", file, b"x")],
+        [("absolute", symlink, str(source)), ("absolute/file", file, b"x")],
+        [("relative", symlink, "../source"), ("relative/new", file, b"x")],
+        [("hard", link, str(victim))],
+        [("hard", link, "../source/file")],
+        [("existing/file", file, b"x")],
+    ):
+        if members[0][0] == "existing/file":  # tar itself follows a link that it did not create
+            (target / "existing").symlink_to(source)
+        with pytest.raises(VolumeError, match="cannot extract"):
+            await files.extract(chunks(make_archive(*members)), target)
+    await files.extract(chunks(make_archive((str(victim), file, b"inside"))), target)
+    assert (target / victim.relative_to("/")).read_text() == "inside"
+    assert describe(source) == before
+
+
+@pytest.mark.parametrize("length", [0, 100, 512, 700, 1536, 1600, 2560])
+async def test_truncated_archive_is_rejected(target: Path, length: int) -> None:
+    """1536 is between the two files, and 2560 before the end marker."""
+    data = make_archive(("a", tarfile.REGTYPE, b"a" * 1024), ("b", tarfile.REGTYPE, b"b"))
+    with pytest.raises(VolumeError, match="cannot extract"):
+        await files.extract(chunks(data[:length]), target)
+
+
+async def test_other_formats_are_rejected(target: Path) -> None:
+    with pytest.raises(VolumeError, match="not look like a tar archive"):
+        await files.extract(chunks(b"text " * 500_000), target)
+    with pytest.raises(VolumeError, match="decompress it first"):
+        await files.extract(chunks(gzip.compress(make_archive(("a", tarfile.REGTYPE, b"a")))), target)
+
+
+async def test_file_that_changes_fails_the_archive(source: Path) -> None:
+    (source / "log").write_bytes(b"x" * (8 << 20))
+    async with aclosing(files.archive(source)) as archive:
+        await anext(archive)
+        os.truncate(source / "log", 1)
+        with pytest.raises(VolumeError, match="use --stop"):
+            [chunk async for chunk in archive]
+
+
+async def test_abandoned_archive_ends_its_process(source: Path) -> None:
+    (source / "large").write_bytes(b"x" * (8 << 20))
+    children = Path(f"/proc/self/task/{os.getpid()}/children")
+    before = children.read_text()
+    async with aclosing(files.archive(source)) as archive:
+        await anext(archive)
+        await asyncio.sleep(0.1)  # let the pipe fill up
+        assert children.read_text() != before
+    assert children.read_text() == before
+
+
+def test_full_disk_is_reported(source: Path, target: Path) -> None:
+    (source / "large").write_bytes(b"x" * (8 << 20))
+    script = (
+        "import sys, uvloop, pathlib; from swarmpy.adapters.volumes import files\n"
+        "source, target = map(pathlib.Path, sys.argv[1:])\n"
+        "uvloop.run(files.extract(files.archive(source), target))"
+    )
+    small = ["unshare", "-m", "sh", "-c", 'mount -t tmpfs -o size=1m none "$0" && exec "$@"', target]
+    result = subprocess.run(
+        [*small, sys.executable, "-c", script, source, target], capture_output=True, text=True, check=False
+    )
+    assert "VolumeError: cannot extract the archive: tar: ./large: " in result.stderr
+    assert "the disk is full" in result.stderr
+
+
+def test_replace_needs_overwrite_for_data(source: Path, target: Path) -> None:
+    (source / "new").touch()
+    (target / "old").touch()
+    with pytest.raises(OSError, match=os.strerror(errno.ENOTEMPTY)):
+        files.replace_directory(source, target, overwrite=False)
+    files.replace_directory(source, target, overwrite=True)
+    assert (os.listdir(source), os.listdir(target)) == (["old"], ["new"])

@@ -1,0 +1,117 @@
+"""The `Volumes` contract, on the fake and on a real Engine."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+
+import pytest
+
+from swarmpy.adapters.volumes import EngineVolumes
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import Engine, EngineError, VolumeError, Volumes
+from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage
+from tests.contracts.engines import SimHarness
+
+
+class Host:
+    """An Engine and its volumes. `restart` returns the adapter of a new daemon."""
+
+    def __init__(self, house) -> None:
+        self.house, self._storage = house, VolumeStorage()
+
+    def restart(self) -> Volumes:
+        if isinstance(self.house, SimHarness):
+            return SimVolumes(self._storage, self.house.daemon)
+        return EngineVolumes(self.engine.client)
+
+    def stored(self) -> int:
+        """Count volumes, including staging space."""
+        if isinstance(self.house, SimHarness):
+            return len(self._storage.content) + len(self._storage.staging)
+        return self.house.volumes()
+
+    def run(self, scenario: Callable[[Volumes], Awaitable[None]]) -> None:
+        async def main(engine: Engine) -> None:
+            self.engine = engine
+            await scenario(self.restart())
+
+        self.house.run(main)
+
+
+@pytest.fixture(params=["fake", pytest.param("real", marks=pytest.mark.lab)])
+def host(request: pytest.FixtureRequest) -> Host:
+    return Host(SimHarness() if request.param == "fake" else request.getfixturevalue("house"))
+
+
+async def archive_of(name: str) -> AsyncIterator[bytes]:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        tar.addfile(tarfile.TarInfo(name))
+    yield buffer.getvalue()
+
+
+async def put(volumes: Volumes, file: str, *, overwrite: bool = False) -> None:
+    async with volumes.stage(0) as staged:
+        await staged.extract(archive_of(file))
+        await staged.commit("data", {"team": "a"}, overwrite=overwrite)
+
+
+async def files_in(volumes: Volumes) -> list[str]:
+    [volume] = await volumes.find("data")
+    data = b"".join([chunk async for chunk in volumes.archive(volume)])
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
+        return [entry.name.removeprefix("./") for entry in tar if entry.isfile()]
+
+
+def test_import_replace_and_remove(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        await put(volumes, "first")
+        [volume] = await volumes.find()
+        assert (volume.name, volume.labels, volume.on_disk) == ("data", {"team": "a"}, True)
+        assert await volumes.size(volume) > 0
+        assert not await volumes.is_empty(volume)
+        assert await volumes.find("dat") == []
+        with pytest.raises(VolumeError, match="not empty"):
+            await put(volumes, "second")
+        assert await files_in(volumes) == ["first"]
+        await put(volumes, "second", overwrite=True)
+        assert await files_in(volumes) == ["second"]
+        await volumes.remove("data")
+        assert host.stored() == 0
+
+    host.run(scenario)
+
+
+def test_volume_of_a_container(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        mounts = {"Mounts": [{"Type": "volume", "Source": "data", "Target": "/empty"}]}
+        body = host.house.body("serve", HostConfig=mounts, Labels={TASK_LABEL: "t1"})
+        container = await host.engine.create("db", body)
+        await host.engine.start(container)
+        [volume] = await volumes.find("data")
+        assert [(item.name, item.running, item.task_id) for item in volume.containers] == [("db", True, "t1")]
+        assert await volumes.is_empty(volume)
+        with pytest.raises(EngineError, match="in use"):
+            await volumes.remove("data")
+        await host.engine.remove(container)
+        await volumes.remove("data")
+
+    host.run(scenario)
+
+
+def test_staging_is_hidden_and_cleaned_up(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        async with AsyncExitStack() as stack:
+            with pytest.raises(VolumeError, match="free some space"):
+                await stack.enter_async_context(volumes.stage(1 << 60))
+            staged = await stack.enter_async_context(volumes.stage(0))
+            await staged.extract(archive_of("file"))
+            await volumes.remove_abandoned()
+            assert (await volumes.find(), host.stored()) == ([], 1)
+            await host.restart().remove_abandoned()
+            assert host.stored() == 0
+
+    host.run(scenario)
