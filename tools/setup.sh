@@ -3,8 +3,8 @@
 # locked dependencies, and swarmpy itself (editable). Running it again when all is there takes no time.
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
-# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck and Traefik,
-# and with `vagrant` libvirt and QEMU.
+# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis and
+# Traefik, and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -128,6 +128,7 @@ apt_install() {
 missing_for_test() {
     missing_packages
     has shellcheck || echo shellcheck
+    has redis-check-rdb || echo redis-tools # it is the server under another name, without a service
     has vagrant || printf '%s\n' vagrant vagrant-libvirt
 }
 
@@ -162,7 +163,8 @@ install_packages() {
 
 missing_for_bench() {
     local pair
-    for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base strace:strace faketime:faketime; do
+    for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base strace:strace faketime:faketime \
+        nc.openbsd:netcat-openbsd; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
 }

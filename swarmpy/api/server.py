@@ -31,6 +31,7 @@ from swarmpy.api.resources.stacks import StacksApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
+from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
@@ -158,6 +159,7 @@ class ApiServer:
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
             ProgressApi(context),
+            VolumesApi(context),
             InfoApi(context),
             SystemApi(context),
             LogsApi(context),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from http.client import HTTPException, HTTPResponse
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -112,9 +113,36 @@ class Client:
                 "swarmpy daemon's socket"
             ) from None
 
-    def stream(self, path: str, query: dict[str, str], *, keep_timeout: bool = False) -> Iterator[bytes]:
+    def upload(self, path: str, query: dict[str, str], chunks: Iterator[bytes], content_type: str) -> Any:
+        """POST a body of any length without a timeout, and return the decoded JSON. Raises as `call` does."""
+        self.ping()
+        self._connection.close()
+        self._connection.connect()
+        self._connection.disable_timeout()
+        try:
+            with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
+                self._connection.request(
+                    "POST", f"{path}?{urlencode(query)}", chunks, {"Content-Type": content_type}
+                )
+            response = self._connection.getresponse()
+        except (ConnectionError, HTTPException) as error:
+            raise CommandError(f"lost the connection to the daemon at {self.host}: {error}") from None
+        data = self._read_body(response)
+        if response.status >= 400:
+            raise ApiError(response.status, _error_message(data, response))
+        return json.loads(data)
+
+    def stream(
+        self,
+        path: str,
+        query: dict[str, str],
+        *,
+        method: str = "GET",
+        headers: dict[str, str] | None = None,
+        keep_timeout: bool = False,
+    ) -> Iterator[bytes]:
         """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
-        response = self._send_request("GET", path, None, query, None)
+        response = self._send_request(method, path, None, query, headers)
         if response.status >= 400:
             raise ApiError(response.status, _error_message(self._read_body(response), response))
         if not keep_timeout:

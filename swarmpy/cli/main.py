@@ -113,8 +113,6 @@ def _dispatch_command(argv: list[str], host: str) -> int:
         return complete(rest, host)
     if name in commands.TOP_LEVEL:
         return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, host)
-    if name in commands.UNSUPPORTED_GROUPS:
-        raise commands.unsupported_group_error(name)
     if name not in commands.GROUPS:
         hint = suggest(name, [*commands.GROUPS, *commands.TOP_LEVEL, "help"])
         raise CommandError(

@@ -46,6 +46,7 @@ class Observed:
     missing_modules: frozenset[str] | None = frozenset()
     """None if it is not known."""
     libnftables: bool = True
+    gnu_tar: bool = True
     engine: Json | None = None
     """The Engine's own /info, or None with `engine_error`."""
     engine_error: str = ""
@@ -68,7 +69,7 @@ class Observed:
 
 def findings(seen: Observed) -> list[Finding]:
     """Run all applicable checks."""
-    checks = (_daemon, _engine, _docker_swarm, _kernel, _ports, _disk, _clock, _quorum, _certificate)
+    checks = (_daemon, _engine, _docker_swarm, _kernel, _tar, _ports, _disk, _clock, _quorum, _certificate)
     return [finding for check in checks for finding in check(seen)]
 
 
@@ -155,6 +156,12 @@ def _kernel_problems(seen: Observed) -> Iterator[Finding]:
     if optional := sorted(seen.missing_modules & OPTIONAL_MODULES.keys()):
         lost = " and ".join(sorted({OPTIONAL_MODULES[name] for name in optional}))
         yield Finding("kernel", "warning", f"{lost} will not work without {', '.join(optional)}", fix)
+
+
+def _tar(seen: Observed) -> Iterator[Finding]:
+    if not seen.gnu_tar:
+        message = "GNU tar is not installed, so this node's volumes cannot be moved, exported or imported"
+        yield Finding("tar", "warning", message, "Install the package tar.")
 
 
 def _ports(seen: Observed) -> Iterator[Finding]:

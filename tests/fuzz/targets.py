@@ -35,6 +35,7 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.cli.commands.volume.transfer import split_frames
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import FlagType
@@ -600,6 +601,18 @@ def engine_configurations(text: str) -> None:
         if isinstance(change, Write) and change.path == installation.DAEMON_JSON:
             wanted = json.loads(text.strip() or "{}") | {"live-restore": True}
             assert json.dumps(json.loads(change.text.encode())) == json.dumps(wanted)
+
+
+@target(
+    st.tuples(
+        st.lists(st.tuples(st.integers(0, 255), st.binary())), st.integers(1, 20), st.binary(max_size=7)
+    )
+)
+def export_frames(case: tuple[list[tuple[int, bytes]], int, bytes]) -> None:
+    """Frames are found however the stream is cut into chunks, and an incomplete one is dropped."""
+    frames, size, rest = case
+    data = b"".join(bytes([kind, 0, 0, 0]) + len(body).to_bytes(4) + body for kind, body in frames) + rest
+    assert list(split_frames(data[at : at + size] for at in range(0, len(data), size))) == frames
 
 
 _RULESET_LINES = (

@@ -96,6 +96,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
+    "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
 }
 """By marker: returns what is missing, or "" if such tests can run."""
 

@@ -132,6 +132,8 @@ def _object_names(command: Command, host: str) -> list[str]:
     if command.completes == "stack":
         labels = (item["Spec"].get("Labels") or {} for item in Client(host).get("/services"))
         return sorted({label.get("com.docker.stack.namespace", "") for label in labels} - {""})
+    if command.completes == "volume":
+        return sorted({item["name"] for item in Client(host).get("/swarmpy/v1/volumes")["volumes"]})
     if command.completes == "network":
         return _network_names(host)
     return []

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from swarmpy.cli.parser.definitions import Command, CommandError, CommandGroup, Flag
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
@@ -19,6 +19,7 @@ GROUPS = {
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the swarm", "swarmpy.cli.commands.swarm.table"),
+    "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volume.table"),
 }
 TOP_LEVEL = {
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),
@@ -41,10 +42,6 @@ TOP_LEVEL = {
     "sim": ("Run the simulator", "swarmpy.cli.commands.system.table"),
     "completion": ("Print a shell completion script", "swarmpy.cli.commands.system.table"),
 }
-UNSUPPORTED_GROUPS = {
-    "volume": "cluster volumes",
-}
-"""Swarm command groups that this version does not implement, with the missing feature's name."""
 
 GLOBAL_FLAGS = (
     Flag(
@@ -55,7 +52,6 @@ GLOBAL_FLAGS = (
     ),
     Flag("version", BOOL, "Print the version and quit", short="v"),
 )
-EXIT_UNSUPPORTED = 125
 
 
 def load_group(command_name: str) -> CommandGroup:
@@ -72,13 +68,3 @@ def load_top_level(command_name: str) -> Command:
     if command is None:
         raise AssertionError(f"{TOP_LEVEL[command_name][1]} has no command {command_name!r}")
     return command
-
-
-def unsupported_group_error(command_name: str) -> CommandError:
-    """Build the error for an unimplemented Swarm command group."""
-    return CommandError(
-        f"swarmpy: '{command_name}' is not supported by this version of swarmpy: "
-        f"{UNSUPPORTED_GROUPS[command_name]} are not implemented; `swarmpy service` does not require "
-        "them",
-        EXIT_UNSUPPORTED,
-    )

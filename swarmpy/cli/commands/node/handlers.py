@@ -143,9 +143,8 @@ def _update_node(client: Client, node: dict[str, Any]) -> None:
         warn(escape_control(f"Warning: {warning}"))
 
 
-def update(parsed: ParsedArgs) -> int:
-    """Change a node's availability, role or labels."""
-    client = Client(parsed.host)
+def _updated_node(client: Client, parsed: ParsedArgs) -> Any:
+    """Fetch the node and apply the flags to its spec."""
     node = client.get(f"/nodes/{path_segment(parsed.args[0])}")
     spec = node["Spec"]
     for flag, field, choices in (
@@ -167,12 +166,27 @@ def update(parsed: ParsedArgs) -> int:
             raise CommandError(f"key {key} doesn't exist in node's labels")
         del labels[key]
     spec["Labels"] = labels
+    return node
+
+
+def update(parsed: ParsedArgs) -> int:
+    """Change a node's availability, role or labels."""
+    client = Client(parsed.host)
+    node = _updated_node(client, parsed)
+    if parsed.get_bool("move-volumes"):
+        from swarmpy.cli.commands.volume.transfer import move_all
+
+        if node["Spec"].get("Availability") != "drain":
+            raise CommandError("--move-volumes applies only to a drain: add --availability drain")
+        # Drain afterwards: a drain would start the tasks elsewhere before their data is there.
+        move_all(parsed.host, node["ID"])
+        node = _updated_node(client, parsed)  # its version may have changed meanwhile
     _update_node(client, node)
     echo(parsed.args[0])
     if parsed.get_bool("wait"):
         from swarmpy.cli.commands.node.progress import wait_for_node
 
-        wait_for_node(client, node["ID"], spec["Availability"])
+        wait_for_node(client, node["ID"], node["Spec"]["Availability"])
     return 0
 
 

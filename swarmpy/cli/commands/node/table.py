@@ -65,6 +65,11 @@ GROUP = CommandGroup(
                 Flag("role", choice("worker", "manager"), 'Role of the node ("worker", "manager")'),
                 Flag("label-add", LABELS, "Add or update a node label (key=value)"),
                 Flag("label-rm", LIST, "Remove a node label if exists"),
+                Flag(
+                    "move-volumes",
+                    BOOL,
+                    "With --availability drain, first move the tasks' volumes to other nodes",
+                ),
                 Flag("wait", BOOL, "Show progress until the tasks that must leave the node have stopped"),
             ),
         ),

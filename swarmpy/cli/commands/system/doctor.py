@@ -77,6 +77,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         kernel=os.uname().release,
         missing_modules=probe.missing_modules(),
         libnftables=probe.has_libnftables(),
+        gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         engine=engine,
         engine_error=engine_error,
         engine_config_error=_engine_config_error(),

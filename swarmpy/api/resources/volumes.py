@@ -1,0 +1,211 @@
+"""`/swarmpy/v1/volumes`: the node-local volumes of all nodes. Docker's `/volumes` is the local Engine's."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import lookup, render
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.request import strict_flag
+from swarmpy.api.volumes import catalog
+from swarmpy.api.volumes.operations import Emit, VolumeOperations
+from swarmpy.model.commands import ForgetVolume
+from swarmpy.model.errors import ClusterError, NotFound
+from swarmpy.model.objects import Node, Volume
+from swarmpy.model.volume_streams import ImportParams
+from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.state.snapshot import ClusterState
+
+TAR, EVENTS = "application/x-tar", "application/x-ndjson"
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+_ARCHIVE_FRAME, _EVENT_FRAME = 1, 2
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
+
+
+class _Output:
+    """A streamed response of an archive, events or both. Its status is sent with the first of them."""
+
+    def __init__(self, request: web.Request, content_type: str) -> None:
+        self._request, self._content_type = request, content_type
+        self.response = web.StreamResponse(headers={"Content-Type": content_type})
+
+    async def write(self, data: bytes, frame: int = _ARCHIVE_FRAME) -> None:
+        await self.response.prepare(self._request)
+        header = struct.pack(">BxxxI", frame, len(data)) if self._content_type == MULTIPLEXED else b""
+        await self.response.write(header + data)
+
+    async def emit(self, event: dict[str, Any]) -> None:
+        if self._content_type != TAR:
+            await self.write(msgspec.json.encode(event) + b"\n", _EVENT_FRAME)
+
+    @asynccontextmanager
+    async def reporting(self) -> AsyncIterator[None]:
+        """Report the block's outcome. A bare archive has no room for an error, so its connection is cut."""
+        with plain_errors():
+            try:
+                yield
+            except ClusterError as error:
+                if not self.response.prepared:
+                    raise
+                await self.emit({"error": error.message})
+                if self._content_type == TAR and self._request.transport is not None:
+                    self._request.transport.abort()
+            else:
+                await self.emit({"done": True})
+
+
+class VolumesApi:
+    """Handlers for /swarmpy/v1/volumes."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [
+            ("GET", "/swarmpy/v1/volumes", self.list_volumes),
+            ("DELETE", "/swarmpy/v1/volumes/{id}", self.remove),
+            ("POST", "/swarmpy/v1/volumes/{id}/move", self.move),
+            ("POST", "/swarmpy/v1/volumes/{id}/export", self.export),
+            ("POST", "/swarmpy/v1/volumes/{id}/import", self.import_),
+            ("POST", "/swarmpy/v1/nodes/{id}/move-volumes", self.move_all),
+        ]
+
+    async def list_volumes(self, request: web.Request) -> web.Response:
+        """List the volumes, optionally only ?name= or those on ?node=. ?size=1 measures them."""
+        control, sizes = self._context.control(), strict_flag(request, "size")
+        state, reference = await control.read_state(), request.query.get("node")
+        nodes = [lookup.node(state, reference)] if reference else list(state.nodes)
+        listing = await catalog.list_nodes(control, nodes, request.query.get("name", ""), sizes=sizes)
+        return render.json_response(
+            {
+                "volumes": [_render(state, copy) for copy in listing.copies],
+                "unreachable": [_node(node) | {"error": error} for node, error in listing.unreachable],
+            }
+        )
+
+    async def remove(self, request: web.Request) -> web.Response:
+        """Remove a volume. With ?force=1, one on a lost node is only forgotten."""
+        name, reference = request.match_info["id"], request.query.get("node", "")
+        with plain_errors():
+            state = await self._context.control().read_state()
+            if strict_flag(request, "force") and (lost := _record_on_lost_node(state, name, reference)):
+                await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
+            else:
+                await self._operations().remove(name, await self._locate(request, skip_moved=False))
+        return web.Response()
+
+    async def move(self, request: web.Request) -> web.StreamResponse:
+        """Move a volume to the node ?to=, and stream the progress."""
+        output, overwrite = _Output(request, EVENTS), strict_flag(request, "overwrite")
+        if not request.query.get("to"):
+            raise HttpError(400, "missing parameter to: specify the target node")
+        async with output.reporting():
+            target = lookup.node(await self._context.control().read_state(), request.query["to"])
+            source, operations = await self._locate(request), self._operations(output.emit)
+            await operations.move(request.match_info["id"], source, target, overwrite=overwrite)
+        return output.response
+
+    async def move_all(self, request: web.Request) -> web.StreamResponse:
+        """Move the volumes of a node's replicated services to other nodes, and stream the progress."""
+        output = _Output(request, EVENTS)
+        async with output.reporting():
+            node = lookup.node(await self._context.control().read_state(), request.match_info["id"])
+            await self._operations(output.emit).move_all(node)
+        return output.response
+
+    async def export(self, request: web.Request) -> web.StreamResponse:
+        """Stream a volume as a tar archive, multiplexed with progress if the client accepts that."""
+        output = _Output(request, MULTIPLEXED if MULTIPLEXED in request.headers.get("Accept", "") else TAR)
+        name, stop = request.match_info["id"], strict_flag(request, "stop")
+        async with output.reporting():
+            node = await self._locate(request)
+            await self._operations(output.emit).export(name, node, output.write, stop=stop)
+        return output.response
+
+    async def import_(self, request: web.Request) -> web.Response:
+        """Create or replace a volume from the tar archive in the body."""
+        name, stop = request.match_info["id"], strict_flag(request, "stop")
+        params = ImportParams(name=name, overwrite=strict_flag(request, "overwrite"))
+        if not _NAME.fullmatch(name):
+            raise HttpError(
+                400, f"invalid volume name {name!r}: use 2 to 255 characters of [a-zA-Z0-9][a-zA-Z0-9_.-]"
+            )
+        with plain_errors():
+            node = await self._import_target(request)
+            await self._operations().import_(params, node, request.content.iter_any(), stop=stop)
+        return render.json_response({"name": name, "node": _node(node)})
+
+    async def _import_target(self, request: web.Request) -> Node:
+        """Return the requested node, or else the volume's, or else this one."""
+        try:
+            return await self._locate(request)
+        except NotFound:
+            if request.query.get("node"):
+                raise
+        node = lookup.node(await self._context.control().read_state(), self._context.local.view().node_id)
+        if node.view.availability not in ("", "active"):
+            raise HttpError(400, f"node {node.hostname} accepts no tasks: choose the target with --node")
+        return node
+
+    async def _locate(self, request: web.Request, *, skip_moved: bool = True) -> Node:
+        control, name = self._context.control(), request.match_info["id"]
+        state, reference = await control.read_state(), request.query.get("node", "")
+        return await catalog.locate(control, state, name, reference, skip_moved=skip_moved)
+
+    def _operations(self, emit: Emit | None = None) -> VolumeOperations:
+        return VolumeOperations(self._context.control(), self._context.new_id, emit or _discard)
+
+
+async def _discard(_event: dict[str, Any]) -> None:
+    """Drop an event of an operation whose response is not streamed."""
+
+
+def _record_on_lost_node(state: ClusterState, name: str, reference: str) -> Volume | None:
+    """Return the record that the request refers to, if its node is down or was removed."""
+    records = [item for item in state.volumes_named(name) if reference in ("", item.node_id, item.node_name)]
+    lost = [item for item in records if not is_reachable(state.nodes.get(item.node_id))]
+    return lost[0] if lost and (reference or len(records) == 1) else None
+
+
+def _node(node: Node) -> render.Json:
+    return {"id": node.id, "name": node.hostname}
+
+
+def _status(copy: catalog.Copy, record: Volume | None) -> str:
+    if record is not None and record.hold is not None:
+        return "held"
+    if any(container.running for container in copy.volume.containers):
+        return "in use"
+    if record is not None and record.moved_to:
+        return "moved"
+    return "left behind" if record is not None and record.left_by and not record.users else "idle"
+
+
+def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
+    volume, record = copy.volume, state.volume_on(copy.volume.name, copy.node.id)
+    services = {task.service_name for task in tasks_using(state, volume.name, copy.node.id)}
+    if record is not None:
+        services.update(user.service for user in record.users if state.service_named(user.service))
+    return {
+        "name": volume.name,
+        "node": _node(copy.node),
+        "driver": volume.driver,
+        "mountpoint": volume.mountpoint,
+        "created_at": volume.created_at,
+        "labels": volume.labels,
+        "size": volume.size,
+        "status": _status(copy, record),
+        "moved_to": node_name(state, record.moved_to) if record is not None and record.moved_to else "",
+        "services": sorted(services),
+        "containers": sorted(item.name for item in volume.containers if not item.task_id),
+    }

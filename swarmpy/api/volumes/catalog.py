@@ -1,0 +1,101 @@
+"""Finds volumes by asking the nodes, whose Engines know best what exists."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from swarmpy.model import volume_streams as vs
+from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound, Unavailable
+from swarmpy.model.objects import Node
+from swarmpy.plan import references
+from swarmpy.ports import ControlPlane
+from swarmpy.state.snapshot import ClusterState
+
+LIST_TIMEOUT = 30.0
+"""Seconds for one node's listing, which includes connecting and measuring."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A volume on one node."""
+
+    node: Node
+    volume: vs.LocalVolume
+
+
+@dataclass(slots=True)
+class Listing:
+    """The volumes of the nodes that answered, and the errors of the others."""
+
+    copies: list[Copy] = field(default_factory=list)
+    unreachable: list[tuple[Node, str]] = field(default_factory=list)
+
+
+async def list_node(control: ControlPlane, node: Node, name: str = "", *, sizes: bool = False) -> list[Copy]:
+    """Return the node's volume `name`, or all of its volumes. Raises ClusterError."""
+    params, copies = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), []
+    try:
+        async with asyncio.timeout(LIST_TIMEOUT), control.open_stream(node, vs.LIST, params) as stream:
+            while "end" not in (message := await stream.recv()):
+                copies.append(Copy(node, msgspec.convert(message.get("volume"), vs.LocalVolume)))
+    except TimeoutError:
+        raise Unavailable(
+            f"node {node.hostname} did not list its volumes in time: check its Engine"
+        ) from None
+    except msgspec.ValidationError as error:
+        raise Unavailable(f"node {node.hostname} sent a malformed list of volumes: {error}") from None
+    return copies
+
+
+async def list_nodes(
+    control: ControlPlane, nodes: Iterable[Node], name: str = "", *, sizes: bool = False
+) -> Listing:
+    """Ask the nodes concurrently for the volume `name`, or for all volumes."""
+    listing = Listing()
+
+    async def ask(node: Node) -> None:
+        try:
+            listing.copies.extend(await list_node(control, node, name, sizes=sizes))
+        except ClusterError as error:
+            listing.unreachable.append((node, error.message))
+
+    await asyncio.gather(*map(ask, nodes))
+    listing.copies.sort(key=lambda copy: (copy.volume.name, copy.node.hostname))
+    listing.unreachable.sort(key=lambda item: item[0].hostname)
+    return listing
+
+
+async def fetch(control: ControlPlane, node: Node, name: str) -> vs.LocalVolume:
+    """Return a node's volume with its size. Raises ClusterError."""
+    for copy in await list_node(control, node, name, sizes=True):
+        return copy.volume
+    raise NotFound(f"volume {name} not found on node {node.hostname}")
+
+
+async def locate(
+    control: ControlPlane, state: ClusterState, name: str, reference: str, *, skip_moved: bool = True
+) -> Node:
+    """Return the node `reference` if given, or else the only node with the volume. Raises ClusterError.
+
+    An unreachable node counts if the volume is on record there. With `skip_moved`, the source of a move
+    counts only if there is no other copy.
+    """
+    if reference:
+        return references.node(state, reference)
+    listing = await list_nodes(control, state.nodes, name)
+    nodes = [copy.node for copy in listing.copies]
+    nodes += [node for node, _ in listing.unreachable if state.volume_on(name, node.id)]
+    if skip_moved:
+        moved = {record.node_id for record in state.volumes_named(name) if record.moved_to}
+        nodes = [node for node in nodes if node.id not in moved] or nodes
+    if not nodes:
+        silent = ", ".join(node.hostname for node, _ in listing.unreachable)
+        raise NotFound(f"volume {name} not found" + (f" (unreachable nodes: {silent})" if silent else ""))
+    if len(nodes) > 1:
+        names = ", ".join(sorted(node.hostname for node in nodes))
+        raise InvalidArgument(f"volume {name} exists on several nodes ({names}): choose one with --node")
+    return nodes[0]

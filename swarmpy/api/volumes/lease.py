@@ -1,0 +1,100 @@
+"""The holder's side of volume holds: takes, renews and releases them.
+
+If this manager dies, the holds expire and the tasks start again where they were.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from swarmpy.model.commands import HoldVolume, ReleaseVolume
+from swarmpy.model.errors import ClusterError, Unavailable
+from swarmpy.model.objects import Node
+from swarmpy.model.specs import SECOND
+from swarmpy.plan import features
+from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.volumes import is_quiesced
+from swarmpy.ports import ControlPlane
+
+logger = logging.getLogger(__name__)
+
+TTL = 30 * SECOND
+"""The duration of a hold. It outlasts an election, and bounds the outage after this manager dies."""
+RENEW_INTERVAL = 5.0
+"""Seconds between renewals."""
+
+
+class Lease:
+    """Holds on the volumes `names` on each of `nodes`."""
+
+    def __init__(
+        self, control: ControlPlane, holder: str, names: tuple[str, ...], nodes: Sequence[Node], reason: str
+    ) -> None:
+        self._control, self._names, self._nodes, self._reason = control, names, nodes, reason
+        self.holder = holder
+        self._lost: ClusterError | None = None
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[None]:
+        """Keep the volumes' tasks stopped for the block, which begins once they have. Raises ClusterError."""
+        features.require(await self._control.read_state(), [features.VOLUMES])
+        try:
+            await self._submit(renew=False)
+            renewal = asyncio.create_task(self._keep_renewing(), name="volume-lease")
+            try:
+                await self._wait_stopped()
+                yield
+            finally:
+                renewal.cancel()
+                await asyncio.gather(renewal, return_exceptions=True)
+        finally:
+            await self._release()
+
+    def check(self) -> None:
+        """Raise ClusterError if a renewal was refused."""
+        if self._lost is not None:
+            raise self._lost
+
+    async def confirm(self) -> None:
+        """Renew now, which proves that no task has run since the holds were taken. Raises ClusterError."""
+        await self._submit(renew=True)
+
+    async def _submit(self, *, renew: bool) -> None:
+        for node in self._nodes:
+            for name in self._names:
+                hold = HoldVolume(
+                    name=name, node_id=node.id, holder=self.holder, ttl=TTL, reason=self._reason, renew=renew
+                )
+                await self._control.submit(hold)
+
+    async def _keep_renewing(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(RENEW_INTERVAL)
+                with suppress(Unavailable):  # the hold may well last until there is a leader again
+                    await self.confirm()
+        except ClusterError as error:
+            self._lost = error
+
+    async def _wait_stopped(self) -> None:
+        while True:
+            state = await self._control.read_state()
+            self.check()
+            for node in self._nodes:
+                if not is_reachable(state.nodes.get(node.id)):
+                    raise Unavailable(f"node {node.hostname} is down")
+            if all(is_quiesced(state, name, node.id) for name in self._names for node in self._nodes):
+                return
+            await self._control.wait_changed(state.version, timeout=RENEW_INTERVAL)
+
+    async def _release(self) -> None:
+        try:
+            for node in self._nodes:
+                await self._control.submit(
+                    ReleaseVolume(names=self._names, node_id=node.id, holder=self.holder)
+                )
+        except ClusterError as error:
+            logger.warning("volume hold left to expire: volumes=%s error=%s", ",".join(self._names), error)

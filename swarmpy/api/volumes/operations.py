@@ -1,0 +1,242 @@
+"""Moves, exports, imports and removals of volumes.
+
+Data always goes to staging space first, and the source of a move is only read. An operation that is
+interrupted therefore needs no undoing: the agents drop what they staged, and the holds end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+import msgspec
+
+from swarmpy.api.volumes import catalog
+from swarmpy.api.volumes.lease import Lease
+from swarmpy.model import volume_streams as vs
+from swarmpy.model.commands import ForgetVolume, RecordVolume, ReleaseVolume
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Node
+from swarmpy.plan import features
+from swarmpy.plan.volumes import check_move, drain_moves, volumes_moving_with
+from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.ports import MAX_CHUNK_BYTES, Body, ControlPlane, Stream
+from swarmpy.state.snapshot import ClusterState
+
+PROGRESS_INTERVAL = 0.2
+"""Minimum seconds between events with a byte count."""
+START_TIMEOUT = 60.0
+"""Seconds that a move waits for the tasks to run on the target before it ends with a warning."""
+WITHHELD_BYTES = 1 << 17
+"""The end of an export that is sent only on success. It covers tar's end marker and padding, so that a failed
+export cannot pass for a complete archive.
+"""
+
+Emit = Callable[[dict[str, Any]], Awaitable[None]]
+"""Receives progress events, as documented for the API."""
+Write = Callable[[bytes], Awaitable[None]]
+
+
+class VolumeOperations:
+    """Runs operations for one request. All methods raise ClusterError."""
+
+    def __init__(self, control: ControlPlane, new_id: Callable[[], str], emit: Emit) -> None:
+        self._control, self._new_id, self._emit = control, new_id, emit
+
+    async def move(self, name: str, source: Node, target: Node, *, overwrite: bool = False) -> None:
+        """Move a volume, together with all others that its tasks use."""
+        state = await self._control.read_state()
+        check_move(state, name, source.id, target.id)
+        names = volumes_moving_with(state, name, source.id)
+        volumes = [await catalog.fetch(self._control, source, item) for item in names]
+        for volume in volumes:
+            vs.check_access(volume)
+        lease = self._lease(
+            names, [source, target], f"a move from node {source.hostname} to {target.hostname}"
+        )
+        async with AsyncExitStack() as stack:
+            imports = []
+            for volume in volumes:  # the target makes its checks before any task is stopped
+                params = vs.ImportParams(
+                    name=volume.name, overwrite=overwrite, labels=volume.labels, size=volume.size or 0
+                )
+                imports.append(await self._open_import(stack, target, params))
+            running = await self._hold(stack, lease, names, source)
+            for volume, stream in zip(volumes, imports, strict=True):
+                await self._say(f"Copying volume {volume.name} from {source.hostname} to {target.hostname}")
+                checksum = await self._read(source, volume, lease, _data_writer(stream))
+                await _finish_archive(stream, checksum)
+            await lease.confirm()
+            for stream in imports:
+                await _commit(stream)
+            moved = ReleaseVolume(names=names, node_id=source.id, holder=lease.holder, moved_to=target.id)
+            await self._control.submit(moved)
+        await self._wait_running(names, target, running)
+        await self._say(
+            f"Moved volume {', '.join(names)} to {target.hostname}; the old copy remains on {source.hostname}"
+        )
+
+    async def move_all(self, source: Node) -> None:
+        """Move the volumes that replicated services use off a node, one group at a time."""
+        while moves := drain_moves(state := await self._control.read_state(), source.id):
+            names, target = moves[0][0], state.nodes[moves[0][1]]
+            try:
+                await self.move(names[0], source, target)
+            except AlreadyExists:
+                raise AlreadyExists(
+                    f"node {target.hostname} already has data in volume {' or '.join(names)}: replace it "
+                    f"with `swarmpy volume move {names[0]} --node {source.hostname} --to {target.hostname} "
+                    "--overwrite`, or move the volume to another node, then drain again"
+                ) from None
+
+    async def export(self, name: str, node: Node, write: Write, *, stop: bool) -> None:
+        """Pass the volume's tar archive to `write`."""
+        volume, tail = await catalog.fetch(self._control, node, name), bytearray()
+        vs.check_access(volume)
+
+        async def write_delayed(data: bytes) -> None:
+            tail.extend(data)
+            if len(tail) > WITHHELD_BYTES:
+                await write(bytes(tail[:-WITHHELD_BYTES]))
+                del tail[:-WITHHELD_BYTES]
+
+        async with AsyncExitStack() as stack:
+            lease = self._lease((name,), [node], "an export") if stop else None
+            if lease is not None:
+                await self._hold(stack, lease, (name,), node)
+            elif any(container.running for container in volume.containers):
+                warning = f"volume {name} is in use, so the archive may be inconsistent; --stop prevents that"
+                await self._emit({"warning": warning})
+            await self._say(f"Exporting volume {name} from {node.hostname}")
+            await self._read(node, volume, lease, write_delayed)
+            if lease is not None:
+                await lease.confirm()
+        await write(bytes(tail))
+
+    async def import_(
+        self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
+    ) -> None:
+        """Fill a volume from a tar archive. Tasks are stopped only after all of it has been staged."""
+        advice = "use --stop to stop it while the content is replaced"
+        features.require(state := await self._control.read_state(), [features.VOLUMES])
+        if not stop:
+            _check_unused(state, params.name, node, advice)
+        async with AsyncExitStack() as stack:
+            stream, checksum = await self._open_import(stack, node, params), vs.Checksum()
+            async for data in archive:
+                checksum.update(data)
+                await _data_writer(stream)(data)
+            await _finish_archive(stream, msgspec.to_builtins(checksum))
+            if not stop:
+                _check_unused(await self._control.read_state(), params.name, node, advice)
+            await stack.enter_async_context(self._lease((params.name,), [node], "an import").held())
+            await _commit(stream)
+            await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
+
+    async def remove(self, name: str, node: Node) -> None:
+        """Remove a volume that no task uses, and its record."""
+        state = await self._control.read_state()
+        _check_unused(state, name, node, "remove the service or its mount first")
+        lease = self._lease((name,), [node], "its removal")
+        async with lease.held(), self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
+            try:
+                await _expect(stream, "end")
+            except NotFound:
+                if state.volume_on(name, node.id) is None:  # otherwise only the record was left
+                    raise
+            await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
+
+    # ------------------------------------------------------------ steps
+
+    def _lease(self, names: tuple[str, ...], nodes: list[Node], reason: str) -> Lease:
+        return Lease(self._control, self._new_id(), names, nodes, reason)
+
+    async def _say(self, message: str) -> None:
+        await self._emit({"message": message})
+
+    async def _hold(self, stack: AsyncExitStack, lease: Lease, names: tuple[str, ...], node: Node) -> int:
+        """Stop the volumes' tasks until `stack` closes, and return how many were running."""
+        running = _running_tasks(await self._control.read_state(), names, node)
+        if running:
+            await self._say(f"Stopping {', '.join(running)} on {node.hostname}")
+        await stack.enter_async_context(lease.held())
+        return len(running)
+
+    async def _open_import(self, stack: AsyncExitStack, node: Node, params: vs.ImportParams) -> Stream:
+        opening = self._control.open_stream(node, vs.IMPORT, msgspec.to_builtins(params))
+        stream = await stack.enter_async_context(opening)
+        await _expect(stream, "ready")
+        return stream
+
+    async def _read(self, node: Node, volume: vs.LocalVolume, lease: Lease | None, write: Write) -> Body:
+        """Pass the volume's archive to `write`, and return the checksum that its node computed."""
+        params = msgspec.to_builtins(vs.VolumeParams(name=volume.name, idle=lease is not None))
+        clock = asyncio.get_running_loop().time
+        checksum, reported_at = vs.Checksum(), clock()
+        async with self._control.open_stream(node, vs.EXPORT, params) as stream:
+            while isinstance(data := (message := await stream.recv()).get("data"), bytes):
+                if lease is not None:
+                    lease.check()
+                checksum.update(data)
+                await write(data)
+                if clock() >= reported_at + PROGRESS_INTERVAL:
+                    reported_at = clock()
+                    await self._emit({"volume": volume.name, "bytes": checksum.size, "total": volume.size})
+        expected: Body = msgspec.to_builtins(checksum)
+        if message.get("end") != expected:
+            raise Unavailable(f"the archive from node {node.hostname} was corrupted in transit: try again")
+        return expected
+
+    async def _wait_running(self, names: tuple[str, ...], node: Node, count: int) -> None:
+        if not count:
+            return
+        await self._say(f"Starting the tasks on {node.hostname}")
+        with suppress(TimeoutError, Unavailable):  # the move itself is committed
+            async with asyncio.timeout(START_TIMEOUT):
+                state = await self._control.read_state()
+                while len(_running_tasks(state, names, node)) < count:
+                    state = await self._control.wait_changed(state.version)
+                return
+        await self._emit(
+            {"warning": f"the tasks are not running on {node.hostname} yet: see `swarmpy service ps`"}
+        )
+
+
+def _running_tasks(state: ClusterState, names: tuple[str, ...], node: Node) -> list[str]:
+    """Return SERVICE.SLOT for each running task that mounts one of the node's volumes."""
+    tasks = (task for name in names for task in tasks_using(state, name, node.id))
+    return sorted({task.name.rpartition(".")[0] for task in tasks if task.status.state is TaskState.RUNNING})
+
+
+def _check_unused(state: ClusterState, name: str, node: Node, advice: str) -> None:
+    if tasks := tasks_using(state, name, node.id):
+        raise FailedPrecondition(
+            f"volume {name} on node {node.hostname} is in use by task {tasks[0].name}: {advice}"
+        )
+
+
+def _data_writer(stream: Stream) -> Write:
+    async def write(data: bytes) -> None:
+        for start in range(0, len(data), MAX_CHUNK_BYTES):
+            await stream.send({"data": data[start : start + MAX_CHUNK_BYTES]})
+
+    return write
+
+
+async def _expect(stream: Stream, key: str) -> None:
+    if key not in await stream.recv():
+        raise Unavailable(f"the node sent an unexpected message instead of {key!r}: check its version")
+
+
+async def _finish_archive(stream: Stream, checksum: Body) -> None:
+    """End an import's archive, and wait until the node has verified it and flushed it to disk."""
+    await stream.send({"end": checksum})
+    await _expect(stream, "staged")
+
+
+async def _commit(stream: Stream) -> None:
+    await stream.send({"commit": True})
+    await _expect(stream, "end")

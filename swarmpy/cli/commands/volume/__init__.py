@@ -1,0 +1,1 @@
+"""`swarmpy volume`: the node-local volumes of all nodes."""

@@ -1,0 +1,86 @@
+"""Rate of `swarmpy volume move` and the daemons' peak memory, compared with `tar | nc`.
+
+python -m tests.bench.volumes [--megabytes 1000] [--rounds 3] [--write]        (as root)
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from swarmpy.lab import nodes
+from tests.bench.results import OURS, Samples, table
+from tests.bench_lab import temporary_lab
+from tests.e2e.cluster import Cluster, wait_until
+from tests.report import Report, add_write_option
+
+FILES, PORT = 100, "9000"
+SOURCE, COPY = "/var/lib/docker/volumes/bench/_data", "/var/lib/docker/bench-copy"
+NETCAT, RATE = "tar and nc", "rate (MB/s)"
+ROLES = {"w1": "source", "m1": "manager", "w2": "target"}
+
+
+def fill(cluster: Cluster, megabytes: int) -> None:
+    cluster.engine("volume", "create", "bench", node="w1")
+    script = (
+        f"for n in $(seq {FILES}); do head -c {megabytes * 10**6 // FILES} /dev/urandom >{SOURCE}/$n; done"
+    )
+    cluster.exec_on("w1", "sh", "-c", f"{script}; sync -f {SOURCE}")
+
+
+def netcat(cluster: Cluster) -> float:
+    """Return the seconds from connecting until the copy is on disk, without the start of `lab exec`."""
+    on_target = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, "w2", "--"]
+    receive = f"mkdir {COPY} && nc.openbsd -dl {PORT} | tar -xC {COPY} && sync -f {COPY} && date +%s.%N"
+    send = f"date +%s.%N; tar -cC {SOURCE} . | nc.openbsd -N {cluster.lab.node('w2').address} {PORT}"
+    with subprocess.Popen([*on_target, "sh", "-c", receive], stdout=subprocess.PIPE) as receiver:
+        wait_until(lambda: PORT in cluster.exec_on("w2", "ss", "-ltn").stdout, 30, "nc listens")
+        started = float(cluster.exec_on("w1", "sh", "-c", send).stdout)
+        ended = float(receiver.communicate()[0])
+    cluster.exec_on("w2", "rm", "-r", COPY)
+    return ended - started
+
+
+def move(cluster: Cluster) -> float:
+    started = time.monotonic()
+    cluster.swarmpy("volume", "move", "bench", "--node", "w1", "--to", "w2", seconds=300)
+    seconds = time.monotonic() - started
+    cluster.swarmpy("volume", "rm", "--node", "w2", "bench")
+    return seconds
+
+
+def peak_memory(cluster: Cluster, node: str) -> float:
+    """Return the peak resident memory of the node's daemon so far, in MiB."""
+    daemon = nodes.find_program(cluster.lab, cluster.lab.node(node), "daemon")
+    return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{daemon.pid}/status").read_text())[0]) / 1024
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.bench.volumes", description=__doc__.splitlines()[0]
+    )
+    parser.add_argument("--megabytes", type=int, default=1000)
+    parser.add_argument("--rounds", type=int, default=3)
+    add_write_option(parser)
+    options, samples = parser.parse_args(), Samples()
+    with Report("tests.bench.volumes", write=options.write) as report:
+        with temporary_lab(f"volumes-{os.getpid()}", managers=1, workers=2) as lab:
+            cluster = Cluster(lab)
+            fill(cluster, options.megabytes)
+            before = {node: peak_memory(cluster, node) for node in ROLES}
+            for _ in range(options.rounds):
+                samples.add(RATE, NETCAT, options.megabytes / netcat(cluster))
+                samples.add(RATE, OURS, options.megabytes / move(cluster))
+            for node, role in ROLES.items():
+                samples.add(f"{role} daemon: peak memory before (MiB)", OURS, before[node])
+                samples.add(f"{role} daemon: peak memory after (MiB)", OURS, peak_memory(cluster, node))
+        report.add(*table(samples.figures, NETCAT))
+
+
+if __name__ == "__main__":
+    main()

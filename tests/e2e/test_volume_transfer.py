@@ -1,0 +1,164 @@
+"""`swarmpy volume` and `node update --move-volumes` on real Engines."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import lab as labs
+from tests.e2e.cluster import Cluster, wait_until
+
+pytestmark = pytest.mark.lab
+
+REDIS = "registry:5000/redis:1"
+WRITER = """
+while [ ! -e "$1/stop" ]; do
+    n=$((n + 1))
+    [ "$(timeout 2 redis-cli -h "$0" sadd records $n 2>&1)" = 1 ] && echo $n >>"$1/acknowledged"
+    sleep 0.1
+done
+"""
+
+
+def volumes(cluster: Cluster, name: str) -> dict[str, dict[str, str]]:
+    """Return the volume's rows of `volume ls`, by node."""
+    rows = map(json.loads, cluster.swarmpy("volume", "ls", "--format", "json").stdout.splitlines())
+    return {row["Node"]: row for row in rows if row["Name"] == name}
+
+
+def test_import_move_export_and_remove(cluster: Cluster, tmp_path: Path) -> None:
+    def fails(*args: str) -> str:
+        result = cluster.swarmpy("volume", *args, check=False)
+        assert result.returncode == 1, result.stderr
+        return result.stderr
+
+    content, archive, cut, out = (
+        os.urandom(3 << 20),
+        tmp_path / "in.tar",
+        tmp_path / "cut.tar",
+        tmp_path / "out",
+    )
+    (tmp_path / "file").write_bytes(content)
+    subprocess.run(["tar", "-C", tmp_path, "-cf", archive, "file"], check=True)
+    cut.write_bytes(archive.read_bytes()[: 512 + len(content)])
+    out.mkdir()
+
+    assert "truncated" in fails("import", "--node", "w1", "files", str(cut))
+    cluster.swarmpy("volume", "import", "--node", "w1", "files", str(archive), node="m2")
+    assert "--overwrite" in fails("import", "files", str(archive))
+    cluster.swarmpy("volume", "move", "files", "--to", "w2", node="m3")
+    rows = volumes(cluster, "files")
+    assert {node: row["Status"] for node, row in rows.items()} == {"w1": "moved", "w2": "idle"}
+    assert rows["w2"]["Size"].startswith("3.0")
+
+    assert "not found" in fails("export", "--node", "m1", "files", str(out / "failed.tar"))
+    cluster.swarmpy("volume", "export", "files", str(out / "files.tar"))
+    assert os.listdir(out) == ["files.tar"]
+    with tarfile.open(out / "files.tar") as tar:
+        assert tar.extractfile("./file").read() == content
+
+    assert "several nodes (w1, w2)" in fails("rm", "files")
+    cluster.swarmpy("volume", "rm", "--node", "w1", "files")
+    assert cluster.swarmpy("volume", "inspect", "-f", "{{.node.name}}", "files").stdout == "w2\n"
+    cluster.swarmpy("volume", "rm", "files")
+    assert not [
+        node for node in ("w1", "w2") if "swarmpy-staging" in cluster.engine("volume", "ls", node=node).stdout
+    ]
+
+
+def deploy_redis(cluster: Cluster, directory: Path, *flags: str) -> str:
+    """Run the host's Redis as a service that syncs every write, and return its node."""
+    program = shutil.which("redis-check-rdb")  # the server, unless it is called by this name
+    linked = subprocess.check_output(["ldd", program], text=True).split()
+    with tarfile.open(directory / "image.tar", "w", dereference=True) as tar:
+        tar.add(program, "redis-server")
+        for library in {word for word in linked if word.startswith("/")}:
+            tar.add(library)
+    cluster.engine("import", str(directory / "image.tar"), REDIS, node="m1")
+    cluster.engine("push", "-q", REDIS, node="m1")
+    options = ("--dir", "/data", "--appendonly", "yes", "--appendfsync", "always", "--protected-mode", "no")
+    flags += ("--mount", "src=db,dst=/data", "--volume-affinity", "required", "-p", "6379:6379")
+    cluster.create("redis", *flags, image=REDIS, command=("/redis-server", *options))
+    return cluster.wait_running("redis", 1)[0]["Node"]
+
+
+def stored_records(cluster: Cluster) -> set[str]:
+    command = ("timeout", "5", "redis-cli", "-h", cluster.lab.node("m1").address)
+    wait_until(
+        lambda: "PONG" in cluster.exec_on("c1", *command, "ping", check=False).stdout, 30, "Redis answers"
+    )
+    return set(cluster.exec_on("c1", *command, "smembers", "records").stdout.split())
+
+
+@contextmanager
+def writing(cluster: Cluster, directory: Path) -> Iterator[None]:
+    """Add records through the routing mesh, and list the acknowledged ones in a file."""
+    on_client = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, "c1", "--"]
+    with subprocess.Popen([*on_client, "sh", "-c", WRITER, cluster.lab.node("m1").address, directory]):
+        try:
+            yield
+        finally:
+            (directory / "stop").touch()
+
+
+@contextmanager
+def small_cluster(name: str, workers: int) -> Iterator[Cluster]:
+    lab = labs.up(f"{name}-{os.getpid()}", print, managers=1, workers=workers, owned=True)
+    try:
+        yield Cluster(lab)
+    finally:
+        labs.down(lab.name, print)
+
+
+@pytest.mark.full
+@pytest.mark.redis
+def test_redis_keeps_every_acknowledged_record(tmp_path: Path) -> None:
+    log, backup = tmp_path / "acknowledged", str(tmp_path / "backup.tar")
+    log.touch()
+
+    def acknowledged() -> set[str]:
+        return set(log.read_text().split())
+
+    def check_running_on(node: str) -> None:
+        before = len(acknowledged())
+        wait_until(lambda: len(acknowledged()) > before + 3, 60, "Redis accepts writes")
+        assert [task["Node"] for task in cluster.wait_running("redis", 1)] == [node]
+        assert acknowledged() <= stored_records(cluster)
+
+    with small_cluster("redis-old", workers=2) as cluster:
+        first = deploy_redis(cluster, tmp_path, "--constraint", "node.role==worker")
+        second = "w2" if first == "w1" else "w1"
+        with writing(cluster, tmp_path):
+            check_running_on(first)
+            cluster.create("ballast", "--replicas", "2", "--constraint", f"node.hostname=={first}")
+            cluster.swarmpy("service", "update", "--env-add", "A=1", "--update-monitor", "1s", "redis")
+            cluster.swarmpy("service", "rm", "ballast")
+            check_running_on(first)
+
+            cluster.kill(first, "node")
+            wait_until(lambda: cluster.nodes()[first]["Status"] == "Down", 30, "the node is down")
+            assert f"node {first} is down" in cluster.swarmpy("volume", "ls").stderr
+            cluster.start(first, "node")
+            check_running_on(first)
+
+            cluster.swarmpy("node", "update", "--availability", "drain", "--move-volumes", first, seconds=90)
+            check_running_on(second)
+            assert volumes(cluster, "db")[second]["Users"] == "redis"
+            exported = acknowledged()
+            cluster.swarmpy("volume", "export", "--stop", "db", backup)
+            check_running_on(second)
+        cluster.swarmpy("volume", "rm", "--node", first, "db")
+
+    with small_cluster("redis-new", workers=1) as cluster:
+        cluster.swarmpy("volume", "import", "--node", "w1", "db", backup)
+        assert deploy_redis(cluster, tmp_path) == "w1"
+        assert exported <= stored_records(cluster)

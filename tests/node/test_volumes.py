@@ -1,0 +1,254 @@
+"""Streams and volume operations on whole nodes in virtual time, with a failure at each step of a move."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.volumes import catalog
+from swarmpy.api.volumes.operations import VolumeOperations
+from swarmpy.model.commands import CreateService
+from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Node, NodeDescription
+from swarmpy.model.volume_streams import ImportParams
+from swarmpy.ports import RemoteError
+from swarmpy.sim.fakes.containers import Container
+from swarmpy.sim.fakes.volumes import mounted_volumes
+from swarmpy.sim.workloads.clients import service_spec
+from tests.node.test_broken_log import ClusterHarness
+
+NAMES = ("data", "wal")
+MIB = 1 << 20
+
+
+class Database(ClusterHarness):
+    """A cluster with a one-replica service on a worker, which appends to its two volumes at every start."""
+
+    def __init__(self, size: int = 2 * MIB) -> None:
+        super().__init__(managers=3, workers=2)
+        self.latest = {name: name.encode().ljust(size, b".") for name in NAMES}
+        self.starts: list[str] = []
+        self.stale_starts: list[str] = []
+        """The nodes on which a task started without all that was written before."""
+        self.events: list[dict[str, Any]] = []
+        self._ids = count()
+
+    async def deploy(self) -> None:
+        for name, machine in self.stage.machines.items():
+            machine.dockerd.on_start = partial(self._on_start, name)
+        spec = json.loads(
+            service_spec("db", replicas=1, image="web:1", mark="1", constraints=("node.role==worker",))
+        )
+        spec["Labels"]["io.swarmpy.volume-affinity"] = "required"
+        spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [
+            {"Source": name, "Target": f"/{name}"} for name in NAMES
+        ]
+        command = CreateService(id=derive_id("db"), spec=json.dumps(spec))
+        await self.on("m1", lambda: self.control("m1").submit(command))
+        await self.until(self.running)
+        await asyncio.sleep(2)
+        self.source = self.starts[0]
+        self.target = "w2" if self.source == "w1" else "w1"
+        self.leader = next(name for name in ("m1", "m2", "m3") if self.box(name).is_leader())
+        self.server = "m2" if self.leader == "m1" else "m1"
+        state = await self.on("m1", self.control("m1").read_state)
+        self.nodes: dict[str, Node] = {
+            name: state.nodes[self.view(name).node_id] for name in self.stage.machines
+        }
+
+    def _on_start(self, node: str, container: Container) -> None:
+        content = self.box(node).volumes.content
+        for name in mounted_volumes(container):
+            if self.starts and content.get(name) != self.latest[name]:
+                self.stale_starts.append(node)
+            content[name] = self.latest[name] = self.latest[name] + b"+"
+        self.starts.append(node)
+
+    def operate(self, work: Callable[[VolumeOperations], Awaitable[Any]]) -> asyncio.Future[Any]:
+        """Start an operation on a follower."""
+
+        async def emit(event: dict[str, Any]) -> None:
+            self.events.append(event)
+
+        operations = VolumeOperations(self.control(self.server), lambda: f"holder{next(self._ids)}", emit)
+        return self.stage.loop.spawn(self.box(self.server).process, work(operations))
+
+    def move(self, *, overwrite: bool = False) -> asyncio.Future[Any]:
+        source, target = self.nodes[self.source], self.nodes[self.target]
+        return self.operate(lambda operations: operations.move("data", source, target, overwrite=overwrite))
+
+    async def wait_for_message(self, key: str) -> None:
+        """Return when a message with `key` is sent on any channel."""
+        sent = asyncio.Event()
+        self.stage.net.on_message = lambda _source, _target, body: sent.set() if key in body else None
+        await asyncio.wait_for(sent.wait(), 30)
+
+
+def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        await db.move()
+        assert db.running(db.target)
+        assert any("bytes" in event for event in db.events)
+        assert db.box(db.source).volumes.content["data"] + b"+" == db.latest["data"], "the source is kept"
+        db.source, db.target = db.target, db.source
+        with pytest.raises(AlreadyExists, match="--overwrite"):
+            await db.move()
+        with pytest.raises(AlreadyExists, match="then drain again"):
+            await db.operate(lambda operations: operations.move_all(db.nodes[db.source]))
+        assert len(db.starts) == 2, "a refused move stops no task"
+        await db.move(overwrite=True)
+        assert (db.starts, db.stale_starts) == ([db.target, db.source, db.target], [])
+
+    db.run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["ready", "data", "staged", "commit"])
+@pytest.mark.parametrize("victim", ["server", "leader", "source", "target", "quorum"])
+def test_failure_during_a_move_loses_nothing(victim: str, step: str) -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        moving = db.move()
+        await db.wait_for_message(step)
+        others = [name for name in ("m1", "m2", "m3") if name != db.server]
+        killed = others if victim == "quorum" else [getattr(db, victim)]
+        for name in killed:
+            db.box(name).kill()
+        await asyncio.sleep(45 if victim == "quorum" else 8)  # 45 s outlast the lease
+        for name in killed:
+            db.box(name).start()
+        await asyncio.sleep(60)
+
+        if victim == "leader":
+            await moving
+        elif victim != "server":
+            assert moving.exception() is None or isinstance(moving.exception(), ClusterError)
+        moved = victim != "server" and moving.exception() is None
+        assert len(db.running()) == len(db.running(db.target if moved else db.source)) == 1
+        assert not db.box(db.target).volumes.staging
+        if not db.running(db.target):
+            await db.move(overwrite=step == "commit")
+        assert db.running(db.target)
+        assert not db.stale_starts
+
+    db.run(scenario)
+
+
+def test_manager_that_lost_its_lease_cannot_commit() -> None:
+    """Its streams survive, while the others let the hold expire and the task writes on."""
+    db = Database(size=20 * MIB)
+
+    async def scenario() -> None:
+        await db.deploy()
+        moving = db.move()
+        await db.wait_for_message("data")
+        others = [db.box(name).host for name in ("m1", "m2", "m3") if name != db.server]
+        heal = db.stage.net.partition([db.box(db.server).host], others)
+        await db.until(lambda: len(db.starts) == 2, 60)
+        heal()
+        with pytest.raises(ClusterError):
+            await moving
+        await asyncio.sleep(5)
+        assert (db.starts, db.stale_starts) == ([db.source, db.source], [])
+        assert not db.box(db.target).volumes.content
+
+    db.run(scenario)
+
+
+def test_full_disk_ends_a_move_and_restarts_the_task() -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        storage, moving = db.box(db.target).volumes, db.move()
+        await db.wait_for_message("data")
+        storage.free_bytes = MIB
+        with pytest.raises(FailedPrecondition, match="No space left"):
+            await moving
+        await db.until(lambda: db.running(db.source), 10)
+        with pytest.raises(FailedPrecondition, match="free some space"):
+            await db.move()
+        assert (storage.content, storage.staging, db.stale_starts, len(db.starts)) == ({}, [], [], 2)
+
+    db.run(scenario)
+
+
+def test_import_and_removal_respect_running_tasks() -> None:
+    db = Database()
+
+    async def archive():
+        yield b"restored"
+
+    async def scenario() -> None:
+        await db.deploy()
+        node, params = db.nodes[db.source], ImportParams(name="data", overwrite=True)
+        with pytest.raises(FailedPrecondition, match=r"in use by task db\.1"):
+            await db.operate(lambda operations: operations.remove("data", node))
+        with pytest.raises(FailedPrecondition, match="--stop"):
+            await db.operate(lambda operations: operations.import_(params, node, archive(), stop=False))
+        db.latest["data"] = b"restored"
+        await db.operate(lambda operations: operations.import_(params, node, archive(), stop=True))
+        await db.until(lambda: len(db.starts) == 2)
+        assert (db.box(db.source).volumes.content["data"], db.stale_starts) == (b"restored+", [])
+
+    db.run(scenario)
+
+
+def test_streams_report_nodes_that_cannot_serve_them() -> None:
+    db = Database()
+
+    async def ask() -> None:
+        control, node = db.control(db.server), db.nodes[db.source]
+        with pytest.raises(Unimplemented, match="does not support teleport: upgrade the node"):
+            async with control.open_stream(node, "teleport", {}) as stream:
+                await stream.recv()
+        with pytest.raises(FailedPrecondition, match=r"older than 0\.2\.0.*upgrade the node"):
+            await catalog.list_node(control, replace(node, description=NodeDescription()))
+        listing = await catalog.list_nodes(control, db.nodes.values())
+        assert ([copy.volume.name for copy in listing.copies], len(listing.unreachable)) == (list(NAMES), 1)
+        assert listing.unreachable[0][0] == db.nodes[db.target]
+
+    async def scenario() -> None:
+        await db.deploy()
+        db.box(db.target).kill()
+        await db.operate(lambda _: ask())
+
+    db.run(scenario)
+
+
+def test_worker_can_neither_request_a_stream_nor_attach_to_another_nodes() -> None:
+    db = Database()
+
+    async def as_other_worker(stream: str) -> None:
+        transport = db.box(db.source).program_state["wires"][-1]
+        with pytest.raises(RemoteError, match="restricted to managers"):
+            await transport.call(db.box(db.leader).address, "stream.request", {})
+        with pytest.raises(RemoteError, match="waiting for this node"):
+            await transport.open(db.box(db.server).address, "stream.attach", {"stream": stream})
+
+    async def scenario() -> None:
+        await db.deploy()
+        requests = asyncio.Queue[str]()
+        db.stage.net.on_message = lambda _a, _b, body: (
+            "stream" in body and requests.put_nowait(body["stream"])
+        )
+        db.stage.net.partition([db.box(db.server).host], [db.box(db.target).host])
+        listing = db.operate(lambda _: catalog.list_node(db.control(db.server), db.nodes[db.target]))
+        await db.stage.loop.spawn(db.box(db.source).process, as_other_worker(await requests.get()))
+        with pytest.raises(Unavailable, match="did not connect to this manager"):
+            await listing
+
+    db.run(scenario)
