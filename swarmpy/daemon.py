@@ -272,7 +272,7 @@ async def serve(
     finally:
         gc_task.cancel()
         host_shutdown = await asyncio.to_thread(is_host_shutting_down)
-        logger.info("stopping%s", ": host is shutting down" if host_shutdown else "; containers keep running")
+        logger.info("daemon stopping: host_shutdown=%s", host_shutdown)
         await api.stop()
         await node.stop(host_shutdown=host_shutdown)
         await deps.engine.close()

@@ -341,7 +341,7 @@ class Dockerd:
             return
         healthy = self.behaviour(container.image).healthy
         container.health = "healthy" if healthy else "unhealthy"
-        container.health_log = "fine" if healthy else "not well"
+        container.health_log = "fine" if healthy else "check failed"
         self.emit_event("health_status", container)
 
     def exit_container(

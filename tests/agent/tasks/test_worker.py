@@ -139,7 +139,7 @@ def test_unhealthy_task_fails_across_restart() -> None:
         await asyncio.sleep(5)
         await rig.boot()
         status = await rig.wait_for_state("t1", "failed")
-        assert status.err == "unhealthy container: health check output: not well"
+        assert status.err == "unhealthy container: health check output: check failed"
 
     rig.run(scenario)
 
