@@ -60,7 +60,7 @@ def test_every_benchmark_has_its_section_and_charts() -> None:
     writing = {
         path.stem
         for path in (report.REFERENCE.parents[1] / "tests/bench").glob("[a-z]*.py")
-        if "flag(parser)" in path.read_text()
+        if "add_write_option(parser)" in path.read_text()
     }
     assert writing == {bench.name for bench in BENCHES}
     for bench in BENCHES:

@@ -75,18 +75,6 @@ class Cluster:
         flags = ["-d", "--name", name, "--restart-delay", "1s", *args]
         self.swarmpy("service", "create", *flags, image, *command)
 
-    def run_node_command(self, *args: str) -> None:
-        """Run a `node` command, retrying on version conflicts. Like Docker's, the CLI itself does not
-        retry.
-        """
-
-        def succeeded() -> bool:
-            result = self.swarmpy("node", *args, check=False)
-            assert result.returncode == 0 or "out of sequence" in result.stderr, result.stderr
-            return result.returncode == 0
-
-        wait_until(succeeded, 30, f"node {' '.join(args)}")
-
     @contextmanager
     def long_heartbeat_period(self) -> Iterator[None]:
         """Within the block, a node can be unresponsive for most of a minute before it is marked down."""
@@ -158,7 +146,7 @@ class Cluster:
             self.swarmpy("service", "rm", *names)
         for name, row in self.nodes().items():
             if row["Availability"] != "Active":
-                self.run_node_command("update", "--availability", "active", name)
+                self.swarmpy("node", "update", "--availability", "active", name)
         args = ["ps", "-q", "--filter", "label=com.docker.swarm.service.name"]
         for name in self.managers + self.workers:
             wait_until(lambda on=name: not self.engine(*args, node=on).stdout, 60, f"no task runs on {name}")

@@ -14,13 +14,13 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 def test_drain_fails_no_request_and_names_the_task_that_has_nowhere_to_go(cluster: Cluster) -> None:
     health = ("--health-cmd", "test -e /ready", "--health-interval", "500ms", "--health-start-period", "60s")
     flags = ("--replicas", "2", "-p", "8080:80", "--update-order", "start-first", *health)
-    cluster.run_node_command("update", "--availability", "pause", "w2")
+    cluster.swarmpy("node", "update", "--availability", "pause", "w2")
     program = ("sh", "-c", "sleep 6; : > /ready; exec /bin/serve")
     cluster.create("web", *flags, "--constraint", "node.role==worker", command=program)
     cluster.create("pinned", "--constraint", "node.hostname==w1")
     assert {task["Node"] for task in cluster.wait_running("web", 2, seconds=60)} == {"w1"}
     cluster.wait_running("pinned", 1)
-    cluster.run_node_command("update", "--availability", "active", "w2")
+    cluster.swarmpy("node", "update", "--availability", "active", "w2")
     target = f"{cluster.lab.node('m1').address}:8080"
     wait_for_response(cluster, "c1", target)
     with traffic(cluster, target, rate=20) as load:

@@ -85,7 +85,7 @@ def test_clone_is_turned_away_and_joins_as_a_new_node(cluster: Cluster) -> None:
     assert cluster.containers("one", "w1") == containers
     assert [task["ID"] for task in cluster.tasks("one")] == tasks
 
-    cluster.run_node_command("update", "--label-add", "new=1", "w2")
+    cluster.swarmpy("node", "update", "--label-add", "new=1", "w2")
     cluster.docker("node", "ps", "w2")
     live = json.loads(cluster.docker("node", "inspect", "w2").stdout)[0]
     assert (live["ID"] != old_id, live["Spec"]["Labels"]) == (True, {"new": "1"})

@@ -43,13 +43,13 @@ def outsider(cluster: Cluster) -> Iterator[str]:
 
 @pytest.mark.destructive
 def test_promote_and_demote(cluster: Cluster) -> None:
-    cluster.run_node_command("promote", "w1")
+    cluster.swarmpy("node", "promote", "w1")
     wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "Reachable", 45, "w1 is a manager")
     wait_until(
         lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 0, 30, "w1 answers"
     )
     assert sorted(cluster.nodes("w1")) == ["m1", "m2", "m3", "w1", "w2"]
-    cluster.run_node_command("demote", "w1")
+    cluster.swarmpy("node", "demote", "w1")
     wait_until(lambda: cluster.nodes()["w1"]["ManagerStatus"] == "", 45, "w1 is a worker")
     wait_until(
         lambda: cluster.swarmpy("node", "ls", node="w1", check=False).returncode == 1,

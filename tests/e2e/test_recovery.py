@@ -48,9 +48,9 @@ def test_force_new_cluster_keeps_state(cluster: Cluster) -> None:
     )
     assert ".log" in cluster.exec_on("m3", "ls", "/var/lib/swarmpy/raft/journal").stdout
     for back in ("m2", "m3"):
-        cluster.run_node_command("demote", back)
+        cluster.swarmpy("node", "demote", back)
         wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "", 30, f"{back} is a worker")  # noqa: B023 - called immediately
-        cluster.run_node_command("promote", back)
+        cluster.swarmpy("node", "promote", back)
         wait_until(lambda: cluster.nodes()[back]["ManagerStatus"] == "Reachable", 45, f"{back} is a voter")  # noqa: B023
     cluster.kill("m1", "daemon")
     wait_until(

@@ -50,7 +50,7 @@ def test_drain_leaves_a_preferred_volume_behind_and_waits_for_a_required_one(clu
     reason = f"volume drained on node {home}, which is drained"
     wait_until(lambda: reason in cluster.swarmpy("explain", "tied").stdout, 30, "tied waits for its node")
     wait_until(lambda: not cluster.container_ids("tied", home), 30, "the old task of tied has stopped")
-    cluster.run_node_command("update", "--availability", "active", home)
+    cluster.swarmpy("node", "update", "--availability", "active", home)
     assert cluster.wait_running("tied", 1)[0]["Node"] == home
     cluster.swarmpy("service", "update", "-d", "--volume-affinity", "none", "loose")
     assert note not in cluster.swarmpy("service", "ps", "loose").stderr

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from swarmpy.cli.client import Client, filter_query, path_segment
+from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 
+_WRITE_ATTEMPTS = 5
 _HEADERS = {
     "ID": "ID",
     "_SHOWN": "ID",
@@ -135,12 +138,24 @@ def ps(parsed: ParsedArgs) -> int:
     return 1 if failures else 0
 
 
-def _update_node(client: Client, node: dict[str, Any]) -> None:
-    """Write back a node's spec, conditional on the version that was read. Warnings go to stderr."""
-    query = {"version": str(node["Version"]["Index"]), "warnings": "true"}
-    response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
+def _update_node(client: Client, edit: Callable[[], Any]) -> Any:
+    """Write the node that `edit` reads and changes, and return it. Warnings go to stderr.
+
+    The write is conditional on the version that was read. A node's own reports change that version too, so
+    a conflict is retried with a fresh read.
+    """
+    for retries_left in reversed(range(_WRITE_ATTEMPTS)):
+        node = edit()
+        query = {"version": str(node["Version"]["Index"]), "warnings": "true"}
+        try:
+            response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
+            break
+        except ApiError as error:
+            if not retries_left or "update out of sequence" not in error.text:
+                raise
     for warning in (response or {}).get("Warnings") or []:
         warn(escape_control(f"Warning: {warning}"))
+    return node
 
 
 def _updated_node(client: Client, parsed: ParsedArgs) -> Any:
@@ -172,22 +187,27 @@ def _updated_node(client: Client, parsed: ParsedArgs) -> Any:
 def update(parsed: ParsedArgs) -> int:
     """Change a node's availability, role or labels."""
     client = Client(parsed.host)
-    node = _updated_node(client, parsed)
     if parsed.get_bool("move-volumes"):
         from swarmpy.cli.commands.volume.transfer import move_all
 
+        node = _updated_node(client, parsed)
         if node["Spec"].get("Availability") != "drain":
             raise CommandError("--move-volumes applies only to a drain: add --availability drain")
         # Drain afterwards: a drain would start the tasks elsewhere before their data is there.
         move_all(parsed.host, node["ID"])
-        node = _updated_node(client, parsed)  # its version may have changed meanwhile
-    _update_node(client, node)
+    node = _update_node(client, partial(_updated_node, client, parsed))
     echo(parsed.args[0])
     if parsed.get_bool("wait"):
         from swarmpy.cli.commands.node.progress import wait_for_node
 
         wait_for_node(client, node["ID"], node["Spec"]["Availability"])
     return 0
+
+
+def _with_role(client: Client, node_id: str, role: str) -> Any:
+    node = client.get(f"/nodes/{node_id}")
+    node["Spec"]["Role"] = role
+    return node
 
 
 def _set_role(parsed: ParsedArgs, role: str, success_message: str) -> int:
@@ -197,8 +217,7 @@ def _set_role(parsed: ParsedArgs, role: str, success_message: str) -> int:
         if node["Spec"].get("Role") == role:
             echo(f"Node {node['ID']} is already a {role}.")
             continue
-        node["Spec"]["Role"] = role
-        _update_node(client, node)
+        _update_node(client, partial(_with_role, client, node["ID"], role))
         echo(success_message.format(reference))
     return 0
 
