@@ -6,12 +6,14 @@ Driver options can contain passwords, so no warning shows their values.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain, count, islice
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.slots import new_task, spec_parts
+from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volumes import affinity
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
@@ -19,21 +21,27 @@ from swarmpy.plan.volumes.mounts import (
     node_name,
     requested_volume,
     task_volumes,
+    user_of,
     volume_mounts,
 )
 from swarmpy.state.snapshot import ClusterState
 
 MAX_LISTED = 5
-"""Nodes or services named in one warning."""
+"""Nodes or services named in one warning, and slots warned about."""
 MAX_SLOTS = 100
-"""Slots whose templated volume names are checked."""
+"""Slots whose volumes are checked."""
 
 
 def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
     """Return the warnings about a service's named volumes."""
     if not _requested(new):
         return []
-    return [*_unpinned(state, old, new), *_shared_in_update(state, old, new), *_conflicts(state, old, new)]
+    return [
+        *_unpinned(state, old, new),
+        *islice(_parted_from_data(state, new), MAX_LISTED),
+        *_shared_in_update(state, old, new),
+        *_conflicts(state, old, new),
+    ]
 
 
 def _requested(service: Service | None) -> list[NamedVolume]:
@@ -58,6 +66,33 @@ def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterato
             f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
             f"elsewhere with an empty volume; to make it wait, use --volume-affinity required (label "
             f"{affinity.LABEL})"
+        )
+
+
+def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
+    """Warn about the slots that get a new task which the node with their data cannot take."""
+    mode, strength = mode_of(new), affinity.affinity_of(state, new)
+    if mode.per_node or strength == affinity.NONE:
+        return
+    wanted = (mode.replicas(new) or 0) if mode.rolling else 1
+    own = state.tasks_of(new.id) if mode.rolling and wanted else []
+    live = {task.slot: task for task in own if task.desired <= TaskState.RUNNING}
+    replaced = [slot for slot, task in live.items() if is_dirty(new, task, state.nodes.get(task.node_id))]
+    added = islice((slot for slot in count(1) if slot not in live), max(0, wanted - len(live)))
+    for slot in islice(chain(sorted(replaced), added), MAX_SLOTS):
+        task = _sample(state, new, slot)
+        home = affinity.find_home(state, task)
+        if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):
+            continue
+        beside_old = obstacle == NO_ROOM and slot in live and new.view.update.order == "start-first"
+        outcome = (
+            "waits until it can run there"
+            if strength == affinity.REQUIRED or beside_old
+            else "starts on another node without that data"
+        )
+        yield (
+            f"volume {', '.join(sorted(volume.name for volume in home.volumes))} stays on node "
+            f"{node_name(state, home.node_id)}, which {obstacle}: {user_of(task).name} {outcome}"
         )
 
 

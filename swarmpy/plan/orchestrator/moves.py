@@ -73,10 +73,14 @@ def deadline(service: Service, task: Task) -> int:
 
 
 def as_replacement(service: Service, task: Task, displaced: Task | None, started_at: int) -> Task:
-    """Return the new `task` as part of a move. While an update is paused the service's spec is known to fail,
-    so the task gets the spec of the `displaced` one, which works.
+    """Return the new `task` as part of a move."""
+    return with_working_spec(service, replace(task, labels={STARTED_LABEL: str(started_at)}), displaced)
+
+
+def with_working_spec(service: Service, task: Task, displaced: Task | None) -> Task:
+    """Return the new `task`, with the spec of the `displaced` one while an update is paused: the service's
+    spec is then known to fail.
     """
-    task = replace(task, labels={STARTED_LABEL: str(started_at)})
     if displaced is None or service.update is None or not service.update.state.endswith("paused"):
         return task
     return replace(

@@ -16,6 +16,7 @@ from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.pending import pending_reason
 from swarmpy.plan.types import Plan
+from swarmpy.plan.volumes.affinity import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -43,7 +44,8 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
     tick, wake_at = now - now % SECOND, None
     for slot in unplaced_slots(service, slot_index):
         *older, blocked = slot.live
-        obstacle = _own_obstacle(tick, state, slot_index, older, blocked)
+        tied_to = blocked.node_id or home_node_id(state, service, blocked)
+        obstacle = _own_obstacle(tick, state, slot_index, slot, tied_to)
         lacks_address = blocked.status.state == TaskState.PENDING and pending_reason(blocked) is None
         if obstacle == "" and not lacks_address:
             wake_at = tick + SECOND  # this plan may give the room elsewhere to another task
@@ -59,9 +61,12 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
 
 
 def _own_obstacle(
-    tick: int, state: ClusterState, slot_index: SlotIndex, older: list[Task], task: Task
+    tick: int, state: ClusterState, slot_index: SlotIndex, slot: Slot, tied_to: str
 ) -> str | None:
-    """Return why `task` fits no node, "" if it soon will fit, or None if stopping `older` would not help."""
+    """Return why the slot's new task fits no node, "" if it soon will fit, or None if stopping the older
+    tasks would not help. `tied_to` is the ID of the node that it belongs on, if any.
+    """
+    *older, task = slot.live
     # An old task whose successor has a node is about to stop, so its room is worth waiting for.
     pairs = (slot_index.slots[slot_key].live for slot_key in slot_index.changing)
     superseded = {old.id for *olds, new in pairs if new.status.state >= TaskState.ASSIGNED for old in olds}
@@ -76,4 +81,5 @@ def _own_obstacle(
         state, task, 1, own_nodes, lambda other: other in older or is_transient(other)
     ).count:
         return None
-    return capacity.estimate(state, task, 1, own_nodes if task.node_id else state.nodes, is_transient).reason
+    nodes = [node for node in own_nodes if node.id == tied_to] or state.nodes
+    return capacity.estimate(state, task, 1, nodes, is_transient).reason

@@ -23,10 +23,12 @@ from swarmpy.plan.scheduler.filters import (
     placement_requirements,
 )
 from swarmpy.plan.scheduler.volume_queue import Dependency
-from swarmpy.plan.volumes.affinity import NONE, REQUIRED, Home, affinity_of, find_home
+from swarmpy.plan.volumes.affinity import NONE, REQUIRED, Home, affinity_of, find_home, home_node_id
 from swarmpy.plan.volumes.mounts import mounts_volume, node_name, task_volumes, user_of, volume_mounts
 from swarmpy.state.snapshot import ClusterState
 
+NO_ROOM = "has no room for the task (reservations, host ports or replicas per node)"
+_UNSUITABLE = "does not meet the task's constraints, platform or plugins"
 _GIVE_UP = "set --volume-affinity preferred to start elsewhere with an empty volume"
 
 
@@ -106,7 +108,7 @@ class VolumePlacement:
         elif not is_reachable(info.node):
             wait = Wait(f"{where}, which is down", "start the node, restore it with 'swarmpy volume import'")
         elif not passes_static_filters(required, info):
-            wait = Wait(f"{where}, which does not meet the task's constraints, platform or plugins", move)
+            wait = Wait(f"{where}, which {_UNSUITABLE}", move)
         elif not is_usable(info.node):
             wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
         else:
@@ -140,7 +142,7 @@ class VolumePlacement:
                 f"{where}, which has no room for the new task beside the old one",
                 "free resources there, or set --volume-affinity none to start elsewhere with an empty volume",
             )
-        return "has no room for the task (reservations, host ports or replicas per node)"
+        return NO_ROOM
 
     def _occupants_of(self, node_id: str) -> _Occupants:
         if node_id not in self._occupants:
@@ -168,10 +170,7 @@ def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task
     only fits there in its place.
     """
     node = state.nodes.get(old.node_id)
-    if node is None or new.node_id or not volume_mounts(new.template) or affinity_of(state, service) == NONE:
-        return False
-    home = find_home(state, new)
-    if home is None or home.node_id != node.id or not is_active(node):
+    if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):
         return False
     required, tasks = _requirements(state, new), state.tasks_on(node.id)
     beside = build_node_info(node, 0, tasks)
@@ -181,6 +180,19 @@ def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task
         and not has_capacity(required, beside, service.id)
         and has_capacity(required, instead, service.id)
     )
+
+
+def obstacle_at_home(state: ClusterState, task: Task, node_id: str) -> str:
+    """Return why a planned task could not take its slot's place on the node with its data, or ""."""
+    node = state.nodes.get(node_id)
+    if node is None or not is_reachable(node):
+        return "is down" if node else "was removed"
+    user, required = user_of(task), _requirements(state, task)
+    staying = (item for item in state.tasks_on(node_id) if item.desired <= TaskState.RUNNING)
+    info = build_node_info(node, 0, [item for item in staying if user_of(item) != user])
+    if not passes_static_filters(required, info):
+        return _UNSUITABLE
+    return _unavailable(node) or ("" if has_capacity(required, info, task.service_id) else NO_ROOM)
 
 
 def with_volume_waits(state: ClusterState, task: Task, verdicts: list[NodeVerdict]) -> list[NodeVerdict]:

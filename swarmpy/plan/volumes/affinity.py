@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan import features
-from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
+from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of, volume_mounts
 from swarmpy.state.snapshot import ClusterState
 
 LABEL = "io.swarmpy.volume-affinity"
@@ -58,6 +58,12 @@ def find_home(state: ClusterState, task: Task) -> Home | None:
         key=lambda home: (len(home.volumes), max(item.created_at for item in home.volumes), home.node_id),
         default=None,
     )
+
+
+def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
+    """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
+    tied = volume_mounts(task.template) and affinity_of(state, service) != NONE
+    return home.node_id if tied and (home := find_home(state, task)) is not None else ""
 
 
 def keeps_data_of(state: ClusterState, task: Task, volume: Volume) -> bool:

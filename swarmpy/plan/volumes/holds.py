@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.orchestrator.moves import with_working_spec
 from swarmpy.plan.orchestrator.slots import Slot, build_slot, new_task, retire
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.mounts import tasks_using
@@ -54,4 +55,4 @@ def _replacement(now: int, state: ClusterState, service: Service, slot: Slot, ol
         now, state, service, slot, origin="hold", desired=TaskState.READY, replaces=old.id,
         not_before=old.not_before if old.not_before > now else 0,
     )  # fmt: skip
-    return replace(task, after_hold=True)
+    return replace(with_working_spec(service, task, slot.live[0]), after_hold=True)

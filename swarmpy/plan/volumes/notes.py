@@ -40,6 +40,11 @@ def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Vo
             for user in sorted(set(after.left_by) & set(before.users)):
                 if affinity_of(new, new.service_named(user.service)) != NONE:
                     yield after, user
+        elif before is not None and before.node_id not in new.nodes:  # the record went with its node
+            for user in before.users:
+                service = new.service_named(user.service)
+                if user.slot and service is not None and affinity_of(new, service) != NONE:
+                    yield before, user
 
 
 def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -> list[str]:

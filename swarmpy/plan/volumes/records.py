@@ -8,6 +8,7 @@ before an upgrade are unmarked, and are recorded as soon as every manager can re
 from __future__ import annotations
 
 from collections.abc import Mapping
+from difflib import get_close_matches
 from heapq import nsmallest
 from operator import attrgetter
 
@@ -29,6 +30,9 @@ from swarmpy.plan.volumes.mounts import (
 )
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
+
+MAX_REMOVED_SERVICES = 20
+"""Removed services that a volume remembers as users, in case they are created again."""
 
 
 def has_run(task: Task) -> bool:
@@ -93,7 +97,9 @@ class _Recorder:
             self.changed[volume.id] = volume
 
     def _is_superseded(self, task: Task, name: str) -> bool:
-        """Return whether the slot has since run with this volume on another node."""
+        """Return whether the slot runs, or has since run, with this volume on another node. A live task
+        outranks a newer one that was cancelled, because that may still have started for a moment.
+        """
         state, user = self._state, user_of(task)
         if (
             user.slot and task.service_id not in state.services
@@ -103,7 +109,12 @@ class _Recorder:
             )
         runs = self._ran[task.service_id, user] if user.slot else []
         mounted = (item for item in runs if name in task_volumes(state, item, item.node_id))
-        return max(mounted, key=attrgetter("created_at", "id"), default=task).node_id != task.node_id
+        current = max(
+            mounted,
+            key=lambda item: (item.desired <= TaskState.RUNNING, item.created_at, item.id),
+            default=task,
+        )
+        return current.node_id != task.node_id
 
     def _claim(self, task: Task, volume: Volume) -> Volume:
         user = user_of(task)
@@ -119,10 +130,23 @@ class _Recorder:
                     other, users=_without(other.users, user), left_by=_with(other.left_by, user)
                 )
         claimed.append(volume.id)
+        users = _with(_make_room(self._state, volume.users, user), user)
         return replace(
-            volume, users=_with(volume.users, user), left_by=_without(volume.left_by, user), moved_to="",
-            unclaimed=False,
-        )  # fmt: skip
+            volume, users=users, left_by=_without(volume.left_by, user), moved_to="", unclaimed=False
+        )
+
+
+def _make_room(state: ClusterState, users: tuple[VolumeUser, ...], new: VolumeUser) -> tuple[VolumeUser, ...]:
+    """Forget one removed service if there are too many. The one named most like the new user goes, because
+    such numbers come from one-off services with generated names.
+    """
+    if new in users or len(users) < MAX_REMOVED_SERVICES:
+        return users
+    removed = [name for name in {user.service for user in users} if state.service_named(name) is None]
+    if len(removed) < MAX_REMOVED_SERVICES:
+        return users
+    [forgotten] = get_close_matches(new.service, removed, n=1, cutoff=0)
+    return tuple(user for user in users if user.service != forgotten)
 
 
 def _with(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUser, ...]:
