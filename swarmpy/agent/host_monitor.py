@@ -21,9 +21,11 @@ REPORT_BURST, REPORT_INTERVAL = 5, 30.0
 ENGINE_TIMEOUT = 2.0
 ENGINE_POLLS = 3
 """Polls that list the containers after their sockets changed. A container binds ports before it is listed."""
-ENGINE_PROXY = "docker-proxy"
-ENGINE_PROGRAMS = ("dockerd", ENGINE_PROXY)
+ENGINE_DAEMON, ENGINE_PROXY = "dockerd", "docker-proxy"
+ENGINE_PROGRAMS = (ENGINE_DAEMON, ENGINE_PROXY)
 """The programs that hold the host ports of containers."""
+MAX_START_TIME = 30.0
+"""Seconds for which a new socket of dockerd is assumed to belong to a container that is still starting."""
 
 
 class HostMonitor:
@@ -52,6 +54,8 @@ class HostMonitor:
         self._containers: list[ContainerPorts] = []
         self._container_sockets: frozenset[HostSocket] = frozenset()
         self._engine_polls_due = 0
+        self._settles_at: dict[HostSocket, float] | None = None
+        """When each of dockerd's sockets is no longer new; None before the first poll."""
         self._poll_throttle = Throttle(idle_factor=10.0, max_delay=30.0)
         self._network_throttle = Throttle(idle_factor=1000.0, max_delay=60.0)
         self._refilled_at = float("-inf")
@@ -100,11 +104,23 @@ class HostMonitor:
         sockets = frozenset(
             item for item in found if item.program or item.protocol != "udp" or item.port not in vxlan
         )
-        await self._update_containers(sockets, fresh=fresh)
+        undecided = self._new_daemon_sockets(sockets, clock())
+        await self._update_containers(sockets, fresh=fresh or bool(undecided))
+        sockets -= undecided
         inputs = (sockets, self._containers, self._network)
         if inputs != self._inputs:
             self._inputs = inputs
             self._current = host_usage.summarize(_foreign_ports(sockets, self._containers), *self._network)
+
+    def _new_daemon_sockets(self, sockets: Iterable[HostSocket], now: float) -> set[HostSocket]:
+        """Return dockerd's new sockets, which cannot yet be told from the ports of a starting task."""
+        known = self._settles_at
+        self._settles_at = {
+            item: now if known is None else known.get(item, now + MAX_START_TIME)
+            for item in sockets
+            if item.program == ENGINE_DAEMON
+        }
+        return {item for item, settles_at in self._settles_at.items() if now < settles_at}
 
     async def _update_containers(self, sockets: Iterable[HostSocket], *, fresh: bool) -> None:
         """List the containers if their sockets changed recently, so that an idle node spares the Engine."""

@@ -65,11 +65,17 @@ def _canonical(address: str) -> str:
     return "" if "%" in address else pools.canonical(address)
 
 
+def _is_link_local(address: str) -> bool:
+    return bool(address) and addressing.in_subnet(address, "fe80::/10")
+
+
 def _normalize_port(port: HostPort) -> HostPort | None:
     address = _canonical(port.address)
     if (port.address and not address) or port.protocol not in _PROTOCOLS:
         return None
     if not 0 < port.first <= port.last <= 65535:
+        return None
+    if _is_link_local(address):  # ntpd and named bind one on every container's veth
         return None
     owner = _printable(port.owner, MAX_OWNER_LENGTH)
     return replace(port, address="" if address in WILDCARDS else address, owner=owner)
@@ -89,7 +95,7 @@ def _merge_ranges(ports: Iterable[HostPort]) -> list[HostPort]:
 
 def _normalize_address(item: HostAddress) -> HostAddress | None:
     address = _canonical(item.address)
-    if not address or addressing.in_subnet(address, "fe80::/10"):  # every container's veth has one
+    if not address or _is_link_local(address):  # every container's veth has one
         return None
     return HostAddress(_printable(item.interface, MAX_INTERFACE_LENGTH), address)
 

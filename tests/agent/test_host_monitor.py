@@ -84,3 +84,48 @@ def test_changes_are_reported_promptly_but_rate_limited() -> None:
         running.cancel()
 
     rig.run(scenario)
+
+
+def test_program_that_binds_every_link_is_reported_once() -> None:
+    """Like ntpd and named, which open a socket on the link-local address of each container's veth."""
+    rig = AgentRig()
+    changes: list[None] = []
+
+    async def scenario() -> None:
+        monitor = HostMonitor(rig.sockets, SimEngine(rig.dockerd), set, lambda: changes.append(None))
+        rig.sockets.host_programs = [HostSocket("udp", "192.0.2.1", 123, "ntpd")]
+        for link in range(1, 4):
+            rig.sockets.host_programs.append(HostSocket("udp", f"fe80::{link}", 123, "ntpd"))
+            await monitor.read()
+        assert len(changes) == 1
+        assert monitor.reported.ports == (HostPort(123, 123, "udp", "192.0.2.1", "program ntpd"),)
+
+    rig.run(scenario)
+
+
+def test_port_of_a_starting_task_is_not_the_engines() -> None:
+    """Without the userland proxy, dockerd holds the port before it lists the container as running."""
+    rig = AgentRig()
+    changes: list[None] = []
+
+    async def scenario() -> None:
+        monitor = HostMonitor(rig.sockets, SimEngine(rig.dockerd), set, lambda: changes.append(None))
+        running = asyncio.create_task(monitor.run())
+        await asyncio.sleep(1)
+        rig.dockerd.images.add("web:1")
+        config = {"PortBindings": {"80/tcp": [{"HostPort": "7000"}]}}
+        key = rig.dockerd.create(
+            "task", {"Image": "web:1", "Labels": {TASK_LABEL: "t1"}, "HostConfig": config}
+        )
+        rig.sockets.host_programs = [HostSocket("tcp", "::", 7000, "dockerd")]
+        await asyncio.sleep(4 * POLL_INTERVAL)
+        assert (await monitor.read()).ports == ()
+        rig.dockerd.start(key)
+        await asyncio.sleep(60)
+        assert len(changes) == 1
+        rig.sockets.host_programs.append(HostSocket("tcp", "::", 2376, "dockerd"))
+        await asyncio.sleep(60)
+        assert monitor.reported.ports == (HostPort(2376, 2376, "tcp", "", "program dockerd"),)
+        running.cancel()
+
+    rig.run(scenario)

@@ -140,9 +140,7 @@ def _collides(port: Port, used: HostPort, usage: HostUsage) -> bool:
 
 
 def _bypasses_mesh(address: str) -> bool:
-    if addressing.in_subnet(address, _LOOPBACK):
-        return address not in _MESH_LOOPBACK_ADDRESSES
-    return addressing.in_subnet(address, "fe80::/10")
+    return addressing.in_subnet(address, _LOOPBACK) and address not in _MESH_LOOPBACK_ADDRESSES
 
 
 def _describe(used: HostPort) -> str:
