@@ -101,7 +101,7 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
     for name in names:
         if (volume := state.volume_on(name, source)) is not None and not is_local(volume):
             return f"volume {name} keeps no data on node {node_name(state, source)}, so it needs no move"
-        if users := _next_tasks(state, [name], target.id):
+        if users := [task for task in _next_tasks(state, [name], target.id) if not _is_surplus(state, task)]:
             return f"{user_of(users[0]).name} uses the volume {name} there; choose another node"
     for task in _next_tasks(state, names, source):
         user = user_of(task)
@@ -115,6 +115,12 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return f"{user.name} could not run there ({', '.join(verdict.reasons)}); {verdict.change}"
         info.add_task(task, required)
     return ""
+
+
+def _is_surplus(state: ClusterState, task: Task) -> bool:
+    """Return whether the task's slot was scaled away, while the service still runs others."""
+    live = {item.slot_key for item in state.tasks_of(task.service_id) if item.desired <= TaskState.RUNNING}
+    return bool(live) and isinstance(task.slot_key, int) and task.slot_key not in live
 
 
 def _next_tasks(state: ClusterState, names: Collection[str], node_id: str) -> list[Task]:

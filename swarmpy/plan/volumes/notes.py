@@ -13,7 +13,9 @@ from swarmpy.state.table import changed_ids
 
 
 def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
-    """Name the volumes on other nodes that hold earlier data of these live tasks' slots."""
+    """Name the volumes on other nodes that hold earlier data of these live tasks' slots, and the volumes
+    that they no longer share with another service.
+    """
     notes: dict[str, None] = {}
     for task in tasks:
         if not (volume_mounts(task.template) and task.node_id and task.desired <= TaskState.RUNNING):
@@ -29,7 +31,19 @@ def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
                     "does not have that data"
                 )
                 notes[note] = None
+            elif volume.node_id == task.node_id and keeps_data_of(state, task, volume):
+                notes |= dict.fromkeys(_no_longer_shared(state, user, volume))
     return list(notes)
+
+
+def _no_longer_shared(state: ClusterState, user: VolumeUser, volume: Volume) -> Iterator[str]:
+    present = {item.service for item in volume.users}
+    for other in volume.left_by:
+        if other.service not in present and state.service_named(other.service) is not None:
+            yield (
+                f"{user.name} uses volume {volume.name} on node {node_name(state, volume.node_id)}, which "
+                f"{other.name} has left: they no longer share that data"
+            )
 
 
 def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Volume, VolumeUser]]:

@@ -7,6 +7,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.explain import explain
 from swarmpy.plan.types import EMPTY_PLAN
+from swarmpy.plan.volumes import drain_moves
 from swarmpy.plan.volumes.records import MAX_REMOVED_SERVICES
 from tests.plan.harness import GIB
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
@@ -132,6 +133,36 @@ def test_removal_of_a_node_names_the_volume_in_an_event(cluster):
     cluster.settle()
     [event] = [item for item in diff_events(before, cluster.state) if item["Type"] == "volume"]
     assert (event["Action"], event["Actor"]["Attributes"]["node"]) == ("left-behind", home)
+
+
+def test_scaling_down_keeps_the_required_slot_that_waits_for_its_data(cluster):
+    cluster.deploy(stateful(affinity="required"))
+    [home] = cluster.where()
+    cluster.deploy(stateful(replicas=2, affinity="required"))
+    cluster.set_node(home, state=NodeState.DOWN)
+    cluster.deploy(stateful(affinity="required"))
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.settle()
+    assert cluster.where() == [home]
+
+
+def test_slots_that_were_scaled_away_do_not_block_a_move(cluster):
+    for replicas in (1, 3, 1):
+        cluster.deploy(stateful(replicas=replicas))
+    [(names, _)] = drain_moves(cluster.state, f"node-{cluster.where()[0]}")
+    assert names == ("data",)
+
+
+def test_service_that_stays_with_an_abandoned_copy_is_told(cluster):
+    cluster.deploy(stateful())
+    cluster.deploy(stateful("backup", affinity="required"))
+    [home] = cluster.where()
+    for state in (NodeState.DOWN, NodeState.READY):
+        cluster.set_node(home, state=state)
+        cluster.settle()
+    assert explain(cluster.state, "backup").notes == (
+        f"backup.1 uses volume data on node {home}, which db.1 has left: they no longer share that data",
+    )
 
 
 def test_one_off_services_do_not_grow_a_volume_record_for_ever(cluster):

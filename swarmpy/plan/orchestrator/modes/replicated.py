@@ -9,8 +9,10 @@ from itertools import islice
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slot_index import SlotIndex, SlotLocations
-from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire, spec_parts
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import REQUIRED, affinity_of
+from swarmpy.plan.volumes.mounts import is_local, requested_volume, volume_mounts
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -45,7 +47,11 @@ def scale(
     changes: list[Change] = []
     if excess > 0:
         reason = f"service {service.name} was scaled down to {target}"
-        for slot_key in slots_to_remove(slot_index, min(excess, limit)):
+        count = min(excess, limit)
+        by_number = _requires_its_data(state, service)  # or a slot that waits for its data would go first
+        for slot_key in (
+            sorted(slot_index.filled)[-count:] if by_number else slots_to_remove(slot_index, count)
+        ):
             changes += _remove_slot(now, slot_index.slots[slot_key], reason)
     else:
         slot_index.drop_locations()
@@ -57,6 +63,13 @@ def scale(
             reason = f"slot {slot_key} of service {service.name} is no longer used"
             changes += _remove_slot(now, slot_index.slots[slot_key], reason)
     return Plan(tuple(changes), now if abs(excess) > limit else None) if changes else EMPTY_PLAN
+
+
+def _requires_its_data(state: ClusterState, service: Service) -> bool:
+    """Return whether the service, which is not a job, has required affinity and a node-local volume."""
+    if service.view.is_job or affinity_of(state, service) != REQUIRED:
+        return False
+    return any(is_local(requested_volume(mount)) for mount in volume_mounts(spec_parts(service.spec)[0]))
 
 
 def _add_slots(
