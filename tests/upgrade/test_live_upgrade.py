@@ -20,7 +20,7 @@ def lab():
 
 
 def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_path):
-    old = release.check_out(lab.directory / "release")
+    old = release.check_out(lab.folder / "release")
     cluster = release.form(lab, old)
     names = cluster.managers + cluster.workers
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")

@@ -128,6 +128,8 @@ class VolumePlacement:
             return obstacle
         if info.node.status.state is not NodeState.READY:  # it is soon either ready or down
             return Wait(f"{where}, which is not connected")
+        if info.node.description.problem:  # as with running tasks, a slow or restarting Engine moves nothing
+            return Wait(f"{where}, which reports a problem", "repair the node, or drain it")
         user, occupants = user_of(task), self._occupants_of(info.node.id)
         for old in occupants.stopping.get(user, ()):
             # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
@@ -156,9 +158,7 @@ class VolumePlacement:
 
 
 def _unavailable(node: Node) -> str:
-    if not is_active(node):
-        return f"is set to {availability(node).api_name}"
-    return "reports a problem" if node.description.problem else ""
+    return "" if is_active(node) else f"is set to {availability(node).api_name}"
 
 
 def _requirements(state: ClusterState, task: Task) -> Requirements:

@@ -175,3 +175,18 @@ def test_one_off_services_do_not_grow_a_volume_record_for_ever(cluster):
     [volume] = cluster.state.volumes
     assert len(volume.users) == MAX_REMOVED_SERVICES
     assert "db.1" in [user.name for user in volume.users]
+
+
+@pytest.mark.parametrize("drain", [False, True])
+def test_task_waits_out_an_engine_outage_on_the_node_with_its_data(cluster, drain):
+    home = cluster.start_crowded(stateful())
+    cluster.set_node(home, about={"problem": "the Engine is not responding"})
+    cluster.report(cluster.slots()[0], TaskState.FAILED)
+    cluster.settle()
+    [waiting] = cluster.slots()
+    assert not waiting.node_id
+    assert "reports a problem" in waiting.status.err
+    cluster.set_node(home, **({"availability": "drain"} if drain else {"about": {"problem": ""}}))
+    cluster.settle()
+    [node] = cluster.where()
+    assert (node != home) == drain
