@@ -138,6 +138,30 @@ async def test_truncated_archive_is_rejected(target: Path, length: int) -> None:
         await files.extract(chunks(data[:length]), target)
 
 
+async def test_archive_that_ends_early_is_rejected(target: Path) -> None:
+    """tar takes any block of zeros for the end, and exits with 0."""
+    data = make_archive(("a", tarfile.REGTYPE, b"a" * 1024), ("b", tarfile.REGTYPE, b"b" * (1 << 20)))
+    for damaged in (
+        data[:1536] + bytes(512) + data[2048:],
+        data[:1536] + bytes(4096) + data[5632:],
+        data + bytes(4 << 20) + data,
+    ):
+        with pytest.raises(VolumeError, match="data after its end"):
+            await files.extract(chunks(damaged), target)
+
+
+async def test_archive_without_entries_is_rejected(target: Path) -> None:
+    """A tar that finds none of its files writes one, which must not replace a volume's content."""
+    with pytest.raises(VolumeError, match="no entries"):
+        await files.extract(chunks(make_archive()), target)
+
+
+async def test_empty_volume_makes_a_valid_archive(source: Path, target: Path) -> None:
+    source.chmod(0o700)
+    await files.extract(files.archive(source), target)
+    assert describe(target) == describe(source)
+
+
 async def test_other_formats_are_rejected(target: Path) -> None:
     with pytest.raises(VolumeError, match="not look like a tar archive"):
         await files.extract(chunks(b"text " * 500_000), target)

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.model.commands import CreateService
+from swarmpy.model.commands import CreateService, UpdateNode
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Node, NodeDescription
-from swarmpy.model.volume_streams import ImportParams
+from swarmpy.model.volume_streams import ImportParams, LocalVolume
 from swarmpy.ports import RemoteError
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.sim.fakes.volumes import mounted_volumes
+from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness
 
@@ -203,6 +203,80 @@ def test_import_and_removal_respect_running_tasks() -> None:
         await db.operate(lambda operations: operations.import_(params, node, archive(), stop=True))
         await db.until(lambda: len(db.starts) == 2)
         assert (db.box(db.source).volumes.content["data"], db.stale_starts) == (b"restored+", [])
+
+    db.run(scenario)
+
+
+def test_paused_node_refuses_to_stop_tasks_that_it_could_not_start_again() -> None:
+    db = Database()
+
+    async def archive():
+        yield b"restored"
+
+    async def scenario() -> None:
+        await db.deploy()
+        node, params = db.nodes[db.source], ImportParams(name="data", overwrite=True)
+        spec = json.dumps(json.loads(node.spec) | {"Availability": "pause"})
+        pause = UpdateNode(node=node.id, version=node.version, spec=spec)
+        await db.on("m1", lambda: db.control("m1").submit(pause))
+        write = asyncio.Queue[bytes]().put
+        with pytest.raises(FailedPrecondition, match="could not start again"):
+            await db.operate(lambda operations: operations.export("data", node, write, stop=True))
+        with pytest.raises(FailedPrecondition, match="could not start again"):
+            await db.operate(lambda operations: operations.import_(params, node, archive(), stop=True))
+        await db.operate(lambda operations: operations.export("data", node, write, stop=False))
+        assert (len(db.running(db.source)), len(db.starts)) == (1, 1)
+        await db.move()
+        assert (db.starts, db.stale_starts) == ([db.source, db.target], [])
+
+    db.run(scenario)
+
+
+def test_export_warns_of_the_old_copy_of_a_moved_volume() -> None:
+    """It is chosen without --node once it is the only copy left."""
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        await db.move()
+        node, write = db.nodes[db.source], asyncio.Queue[bytes]().put
+        await db.operate(lambda operations: operations.export("data", node, write, stop=False))
+        [warning] = [event["warning"] for event in db.events if "warning" in event]
+        assert f"was moved to node {db.nodes[db.target].hostname}" in warning
+
+    db.run(scenario)
+
+
+def test_source_node_cannot_choose_the_volume_that_a_move_overwrites(monkeypatch: pytest.MonkeyPatch) -> None:
+    db, find = Database(), SimVolumes.find
+
+    async def find_another(self: SimVolumes, name: str = "") -> list[LocalVolume]:
+        lying = self._storage is db.box(db.source).volumes and name == "data"
+        return await find(self, "other" if lying else name)
+
+    async def scenario() -> None:
+        await db.deploy()
+        db.box(db.source).volumes.content["other"] = b"planted"
+        db.box(db.target).volumes.content["other"] = b"precious"
+        monkeypatch.setattr(SimVolumes, "find", find_another)
+        with pytest.raises(Unavailable, match="malformed list"):
+            await db.move(overwrite=True)
+        assert db.box(db.target).volumes.content == {"other": b"precious"}
+
+    db.run(scenario)
+
+
+def test_listing_of_a_node_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    db = Database()
+    monkeypatch.setattr(catalog, "MAX_LIST_BYTES", 10_000, raising=False)
+
+    async def scenario() -> None:
+        await db.deploy()
+        db.box(db.target).volumes.content.update({f"volume{index}": b"" for index in range(200)})
+        listing = await db.operate(lambda _: catalog.list_nodes(db.control(db.server), db.nodes.values()))
+        assert [copy.volume.name for copy in listing.copies] == list(NAMES)
+        [(node, error)] = listing.unreachable
+        assert (node, "too many volumes" in error) == (db.nodes[db.target], True)
 
     db.run(scenario)
 

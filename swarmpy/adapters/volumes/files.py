@@ -24,7 +24,8 @@ _COMMON = (
 )  # fmt: skip
 _CREATE = ("--create", *_COMMON, "--format=posix", "--sparse", "--pax-option=delete=atime,delete=ctime", ".")
 _EXTRACT = ("--extract", *_COMMON, "--same-owner", "--same-permissions", "--block-number")
-_END_MARKER = b"** Block of NULs **"
+_BLOCK_BYTES = 512
+_END_MARKER = re.compile(rb"block (\d+): \*\* Block of NULs \*\*")
 """What --block-number prints at a proper end. Otherwise tar accepts an archive cut off between two files."""
 _FAILURE = re.compile(rb": (Cannot|Wrote only) ")
 """Marks a failure to process a file. tar would carry on, and for an extended attribute even exit with 0."""
@@ -130,20 +131,37 @@ async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
 
 async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
     """Extract a tar archive into `directory` and flush it to disk. Raises VolumeError."""
+    size = data_end = 0
     async with _run(directory, "tar", *_EXTRACT, writable=True) as tar:
         async for data in chunks:
+            size += len(data)
+            if data != bytes(len(data)):
+                data_end = size - len(data) + len(data.rstrip(b"\0"))
             if not await tar.write(data) and await tar.failure():  # success: only padding is left
                 break
         tar.stdin.close()
         output = await tar.stdout.read()
         if failure := await tar.failure():
             raise VolumeError(f"cannot extract the archive: {failure}")
-    if _END_MARKER not in output:
-        raise VolumeError("cannot extract the archive: it is truncated, or not a tar archive")
+    _check_complete(output, data_end)
     try:
         await asyncio.to_thread(_sync_file_system, directory)
     except OSError as error:
         raise VolumeError(f"cannot write the files to disk: {error.strerror}") from error
+
+
+def _check_complete(output: bytes, data_end: int) -> None:
+    """Raise VolumeError unless tar read all of an archive whose last nonzero byte ends at `data_end`."""
+    marker = _END_MARKER.search(output)
+    if marker is None:
+        problem = "it is truncated, or not a tar archive"
+    elif data_end > int(marker[1]) * _BLOCK_BYTES:
+        problem = "it has data after its end, so it is damaged or consists of several archives"
+    elif not data_end:
+        problem = "it has no entries: check the command that wrote it"
+    else:
+        return
+    raise VolumeError(f"cannot extract the archive: {problem}")
 
 
 async def disk_usage(directory: Path) -> int:

@@ -17,6 +17,8 @@ from swarmpy.state.snapshot import ClusterState
 
 LIST_TIMEOUT = 30.0
 """Seconds for one node's listing, which includes connecting and measuring."""
+MAX_LIST_BYTES = 16 << 20
+"""Maximum encoded size of one node's listing, which is enough for some 50,000 volumes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +39,16 @@ class Listing:
 
 async def list_node(control: ControlPlane, node: Node, name: str = "", *, sizes: bool = False) -> list[Copy]:
     """Return the node's volume `name`, or all of its volumes. Raises ClusterError."""
-    params, copies = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), []
+    params, copies, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), [], 0
     try:
         async with asyncio.timeout(LIST_TIMEOUT), control.open_stream(node, vs.LIST, params) as stream:
             while "end" not in (message := await stream.recv()):
-                copies.append(Copy(node, msgspec.convert(message.get("volume"), vs.LocalVolume)))
+                volume = msgspec.convert(message.get("volume"), vs.LocalVolume)
+                if name not in ("", volume.name):  # a move would write to that name on another node
+                    raise msgspec.ValidationError(f"it names another volume than {name}")
+                if (size := size + len(msgspec.msgpack.encode(volume))) > MAX_LIST_BYTES:
+                    raise Unavailable(f"node {node.hostname} has too many volumes to list: remove some there")
+                copies.append(Copy(node, volume))
     except TimeoutError:
         raise Unavailable(
             f"node {node.hostname} did not list its volumes in time: check its Engine"

@@ -21,8 +21,9 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Un
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.plan import features
+from swarmpy.plan.nodes import is_active
 from swarmpy.plan.volumes import check_move, drain_moves, volumes_moving_with
-from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.plan.volumes.mounts import node_name, tasks_using
 from swarmpy.ports import MAX_CHUNK_BYTES, Body, ControlPlane, Stream
 from swarmpy.state.snapshot import ClusterState
 
@@ -96,6 +97,12 @@ class VolumeOperations:
         """Pass the volume's tar archive to `write`."""
         volume, tail = await catalog.fetch(self._control, node, name), bytearray()
         vs.check_access(volume)
+        state = await self._control.read_state()
+        if stop:
+            _check_can_restart(state, name, node)
+        if (record := state.volume_on(name, node.id)) is not None and record.moved_to:
+            moved = f"volume {name} was moved to node {node_name(state, record.moved_to)}"
+            await self._emit({"warning": f"{moved}: this is the old copy on {node.hostname}"})
 
         async def write_delayed(data: bytes) -> None:
             tail.extend(data)
@@ -120,18 +127,15 @@ class VolumeOperations:
         self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
     ) -> None:
         """Fill a volume from a tar archive. Tasks are stopped only after all of it has been staged."""
-        advice = "use --stop to stop it while the content is replaced"
         features.require(state := await self._control.read_state(), [features.VOLUMES])
-        if not stop:
-            _check_unused(state, params.name, node, advice)
+        _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
             stream, checksum = await self._open_import(stack, node, params), vs.Checksum()
             async for data in archive:
                 checksum.update(data)
                 await _data_writer(stream)(data)
             await _finish_archive(stream, msgspec.to_builtins(checksum))
-            if not stop:
-                _check_unused(await self._control.read_state(), params.name, node, advice)
+            _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
             await stack.enter_async_context(self._lease((params.name,), [node], "an import").held())
             await _commit(stream)
             await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
@@ -216,6 +220,23 @@ def _check_unused(state: ClusterState, name: str, node: Node, advice: str) -> No
         raise FailedPrecondition(
             f"volume {name} on node {node.hostname} is in use by task {tasks[0].name}: {advice}"
         )
+
+
+def _check_can_restart(state: ClusterState, name: str, node: Node) -> None:
+    """Refuse to stop tasks whose replacements would wait for as long as the node is paused."""
+    live = [task for task in tasks_using(state, name, node.id) if task.desired <= TaskState.RUNNING]
+    if live and not is_active(state.nodes.get(node.id)):
+        raise FailedPrecondition(
+            f"node {node.hostname} accepts no new tasks, so {live[0].name} could not start again after "
+            "--stop: set the node to active first"
+        )
+
+
+def _check_replaceable(state: ClusterState, name: str, node: Node, *, stop: bool) -> None:
+    if stop:
+        _check_can_restart(state, name, node)
+    else:
+        _check_unused(state, name, node, "use --stop to stop it while the content is replaced")
 
 
 def _data_writer(stream: Stream) -> Write:

@@ -14,6 +14,7 @@ from swarmpy.plan.nodes import is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
+from swarmpy.plan.volumes.affinity import NONE, affinity_of
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
 from swarmpy.state.snapshot import ClusterState
 
@@ -49,7 +50,7 @@ def drain_moves(state: ClusterState, node_id: str) -> list[tuple[tuple[str, ...]
     """Return (volume names, target node ID) for the node's volumes that replicated services use.
 
     Each group goes to the least loaded node that fits its users, preferably one without an old copy. Raises
-    FailedPrecondition if there is none.
+    FailedPrecondition if there is none, unless all users have the affinity `none`: then the group stays.
     """
     moves: list[tuple[tuple[str, ...], str]] = []
     arriving: dict[str, list[Task]] = {node.id: [] for node in state.nodes if node.id != node_id}
@@ -59,8 +60,14 @@ def drain_moves(state: ClusterState, node_id: str) -> list[tuple[tuple[str, ...]
         if not any(user_of(task).slot for task in _next_tasks(state, [volume.name], node_id)):
             continue
         names = volumes_moving_with(state, volume.name, node_id)
-        target = _choose_target(state, names, node_id, arriving)
-        arriving[target] += _next_tasks(state, names, node_id)
+        tasks = _next_tasks(state, names, node_id)
+        try:
+            target = _choose_target(state, names, node_id, arriving)
+        except FailedPrecondition:
+            if all(affinity_of(state, state.services.get(task.service_id)) == NONE for task in tasks):
+                continue
+            raise
+        arriving[target] += tasks
         moves.append((names, target))
     return moves
 
@@ -101,6 +108,8 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
     for name in names:
         if (volume := state.volume_on(name, source)) is not None and not is_local(volume):
             return f"volume {name} keeps no data on node {node_name(state, source)}, so it needs no move"
+        if volume is not None and "device" in volume.options:
+            return f"volume {name} has a device option; copy it with the tools of that storage"
         if users := [task for task in _next_tasks(state, [name], target.id) if not _is_surplus(state, task)]:
             return f"{user_of(users[0]).name} uses the volume {name} there; choose another node"
     for task in _next_tasks(state, names, source):

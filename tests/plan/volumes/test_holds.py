@@ -88,6 +88,23 @@ def test_drain_moves_count_earlier_moves(cluster):
     assert drain_moves(cluster.state, "node-w1") == [(("one",), "node-w2"), (("two",), "node-w3")]
 
 
+def test_cache_that_every_node_has_does_not_block_a_drain(cluster):
+    cluster.deploy(stateful("web", 3, mounts=[mount("cache")], affinity="none"))
+    cluster.deploy(stateful(affinity="none"))
+    [home] = cluster.where()
+    assert [names for names, _ in drain_moves(cluster.state, f"node-{home}")] == [("data",)]
+    cluster.deploy(stateful("web", 3, mounts=[mount("cache")], affinity="preferred"))
+    with pytest.raises(FailedPrecondition, match="no node can take volume cache"):
+        drain_moves(cluster.state, f"node-{home}")
+
+
+def test_drain_refuses_a_bound_directory_before_any_move(cluster):
+    cluster.deploy(stateful(mounts=[mount(type="none", o="bind", device="/srv/db")]))
+    [home] = cluster.where()
+    with pytest.raises(FailedPrecondition, match="volume data has a device option"):
+        drain_moves(cluster.state, f"node-{home}")
+
+
 def test_first_user_waits_for_an_import_and_then_prefers_its_node(cluster):
     cluster.deploy(spec("load", 3, template={"Placement": {"Constraints": ["node.hostname==w2"]}}))
     cluster.hold("w2")
