@@ -111,7 +111,7 @@ class VolumeStreams:
         for volume in await self._volumes.find(params.name):
             vs.check_access(volume, idle=idle)
             if not params.overwrite and not await self._volumes.is_empty(volume):
-                raise AlreadyExists(f"volume {volume.name} already has data: use --overwrite to replace it")
+                raise AlreadyExists(f"volume {volume.name} is not empty: use --overwrite to replace it")
 
     async def _get(self, name: str) -> vs.LocalVolume:
         found = await self._volumes.find(name) if name else []

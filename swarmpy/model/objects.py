@@ -469,6 +469,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     hold: VolumeHold | None = None
     provisional: bool = False
     """Whether the object exists only for its hold, and is deleted with it."""
+    resumed: bool = False
+    """Whether it was an old copy when a slot left its current data elsewhere and started on it."""
 
 
 AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume

@@ -6,7 +6,7 @@ Results are plain, serializable data with user-facing messages.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
@@ -98,19 +98,19 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
     )
     if pending_task is not None or not mode.per_node:
         sample = pending_task or new_task(state.at, state, service, len(slots) + 1, origin="explain")
-        nodes = with_volume_waits(state, sample, evaluate_nodes(state, sample))
+        nodes, volume_remedy = with_volume_waits(state, sample, evaluate_nodes(state, sample))
     else:
-        nodes = []
-    remedy = cheapest_remedy(nodes) if pending_task is not None else ""
+        nodes, volume_remedy = [], ""
+    remedy = (volume_remedy or cheapest_remedy(nodes)) if pending_task is not None else ""
     counts = compute_progress(state, service)
     summary = f"{counts.running} of {counts.desired} tasks running"
     if not mode.rolling:
         summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
     failing = find_failing(now, state, service, slots)
     summary += _failure_suffix(failing)
-    if remedy:
+    if remedy and not volume_remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif counts.converged and failing is None:
+    elif not remedy and counts.converged and failing is None:
         summary += ": converged"
     conflicts = host_conflicts.service_conflicts(state, service)
     if any(conflict.harmful for conflict in conflicts):
@@ -121,7 +121,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         service.name,
         summary,
         state.at,
-        reports,
+        tuple(_without_remedy(report, remedy) for report in reports),
         tuple(nodes),
         remedy,
         (
@@ -133,6 +133,11 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         ),
         log_task=failing.log_task if failing else "",
     )
+
+
+def _without_remedy(report: TaskReport, remedy: str) -> TaskReport:
+    """Drop the remedy that ends the pending reason of a volume wait. It is long, so it is stated once."""
+    return replace(report, waits=tuple(wait.removesuffix(f": {remedy}") for wait in report.waits))
 
 
 def _failure_suffix(failing: Failing | None) -> str:
@@ -203,10 +208,12 @@ def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
     service = state.services.get(task.service_id)
     slots = service_slots(state, service) if service is not None else []
     slot = next((slot for slot in slots if task in slot.tasks), Slot(task.slot, (task,)))
-    report_entry = task_report(state, slot, task)
     waits_for_node = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
-    nodes = with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else []
-    remedy = cheapest_remedy(nodes) if waits_for_node else ""
+    nodes, volume_remedy = (
+        with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else ([], "")
+    )
+    remedy = (volume_remedy or cheapest_remedy(nodes)) if waits_for_node else ""
+    report_entry = _without_remedy(task_report(state, slot, task), remedy)
     is_live = task.desired <= TaskState.RUNNING
     failing = find_failing(now, state, service, [slot]) if service is not None and is_live else None
     settled = f"{report_entry.state} on node {report_entry.node}{'' if failing else ', as desired'}"
@@ -215,7 +222,7 @@ def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
     )
     if service is None:
         summary = f"its service was removed; {summary}"
-    if remedy:
+    if remedy and not volume_remedy:
         summary += f"; to schedule it: {remedy}"
     logged = failing.log_task if failing else log_task(task if is_failure(task) else None)
     return Explanation(

@@ -134,8 +134,9 @@ async def test_archive_cannot_write_outside(source: Path, target: Path) -> None:
 async def test_truncated_archive_is_rejected(target: Path, length: int) -> None:
     """1536 is between the two files, and 2560 before the end marker."""
     data = make_archive(("a", tarfile.REGTYPE, b"a" * 1024), ("b", tarfile.REGTYPE, b"b"))
-    with pytest.raises(VolumeError, match="cannot extract"):
+    with pytest.raises(VolumeError, match="cannot extract") as raised:
         await files.extract(chunks(data[:length]), target)
+    assert str(raised.value).count("Unexpected EOF") <= 1
 
 
 async def test_archive_that_ends_early_is_rejected(target: Path) -> None:
@@ -165,7 +166,7 @@ async def test_empty_volume_makes_a_valid_archive(source: Path, target: Path) ->
 async def test_other_formats_are_rejected(target: Path) -> None:
     with pytest.raises(VolumeError, match="not look like a tar archive"):
         await files.extract(chunks(b"text " * 500_000), target)
-    with pytest.raises(VolumeError, match="decompress it first"):
+    with pytest.raises(VolumeError, match="Archive is compressed; decompress it first"):
         await files.extract(chunks(gzip.compress(make_archive(("a", tarfile.REGTYPE, b"a")))), target)
 
 

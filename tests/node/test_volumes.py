@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.model.commands import CreateService, UpdateNode
+from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Node, NodeDescription
@@ -102,9 +102,9 @@ def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> 
         assert any("bytes" in event for event in db.events)
         assert db.box(db.source).volumes.content["data"] + b"+" == db.latest["data"], "the source is kept"
         db.source, db.target = db.target, db.source
-        with pytest.raises(AlreadyExists, match="--overwrite"):
+        with pytest.raises(AlreadyExists, match=r"old copy of volume data .* volume wal .*: use --overwrite"):
             await db.move()
-        with pytest.raises(AlreadyExists, match="then drain again"):
+        with pytest.raises(AlreadyExists, match=r"volume rm --node \S+ data wal`, then drain again"):
             await db.operate(lambda operations: operations.move_all(db.nodes[db.source]))
         assert len(db.starts) == 2, "a refused move stops no task"
         await db.move(overwrite=True)
@@ -203,6 +203,40 @@ def test_import_and_removal_respect_running_tasks() -> None:
         await db.operate(lambda operations: operations.import_(params, node, archive(), stop=True))
         await db.until(lambda: len(db.starts) == 2)
         assert (db.box(db.source).volumes.content["data"], db.stale_starts) == (b"restored+", [])
+
+    db.run(scenario)
+
+
+def test_removal_of_an_idle_services_data_needs_force() -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        await db.move()
+        service = (await db.on("m1", db.control("m1").read_state)).service_named("db")
+        spec = json.dumps(json.loads(service.spec) | {"Mode": {"Replicated": {"Replicas": 0}}})
+        scale = UpdateService(service=service.id, version=service.version, spec=spec)
+        await db.on("m1", lambda: db.control("m1").submit(scale))
+        await asyncio.sleep(15)
+        await db.operate(lambda operations: operations.remove("data", db.nodes[db.source]))
+        with pytest.raises(FailedPrecondition, match=r"holds the data of service db: .*--force"):
+            await db.operate(lambda operations: operations.remove("data", db.nodes[db.target]))
+        assert "data" in db.box(db.target).volumes.content
+        await db.operate(lambda operations: operations.remove("data", db.nodes[db.target], force=True))
+        assert [list(db.box(name).volumes.content) for name in (db.source, db.target)] == [["wal"], ["wal"]]
+
+    db.run(scenario)
+
+
+def test_removal_on_a_node_that_is_down_says_so() -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        db.box(db.source).kill()
+        await asyncio.sleep(30)
+        with pytest.raises(Unavailable, match=r"is down, so volume data cannot be removed: .*--force"):
+            await db.operate(lambda operations: operations.remove("data", db.nodes[db.source]))
 
     db.run(scenario)
 

@@ -29,6 +29,8 @@ _END_MARKER = re.compile(rb"block (\d+): \*\* Block of NULs \*\*")
 """What --block-number prints at a proper end. Otherwise tar accepts an archive cut off between two files."""
 _FAILURE = re.compile(rb": (Cannot|Wrote only) ")
 """Marks a failure to process a file. tar would carry on, and for an extended attribute even exit with 0."""
+_TAR_ADVICE = re.compile(r"\. Use \S+ option")
+"""tar's advice for a compressed archive, which names an option that swarmpy does not have."""
 _HINTS = {
     "changed as we read|removed before we read|shrank by": "use --stop for a volume that is being written to",
     "Wrote only|No space left": "the disk is full: free some space",
@@ -83,8 +85,12 @@ class _Child:
         await asyncio.wait([self._collector])
         if not (status or self._failed):
             return ""
-        lines = self._errors.decode(errors="replace").splitlines()
-        lines = [line for line in lines if not re.search("Exiting with failure|exiting now", line)]
+        text = _TAR_ADVICE.sub("", self._errors.decode(errors="replace"))
+        lines = [
+            line
+            for line in dict.fromkeys(text.splitlines())
+            if not re.search("Exiting with failure|exiting now", line)
+        ]
         hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, "".join(lines))]
         return "; ".join(lines + hints) or f"exit status {status}"
 

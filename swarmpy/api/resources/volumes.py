@@ -94,14 +94,15 @@ class VolumesApi:
         )
 
     async def remove(self, request: web.Request) -> web.Response:
-        """Remove a volume. With ?force=1, one on a lost node is only forgotten."""
+        """Remove a volume. ?force=1 also removes a service's data, or forgets a volume on a lost node."""
         name, reference = request.match_info["id"], request.query.get("node", "")
         with plain_errors():
-            state = await self._context.control().read_state()
-            if strict_flag(request, "force") and (lost := _record_on_lost_node(state, name, reference)):
+            state, force = await self._context.control().read_state(), strict_flag(request, "force")
+            if force and (lost := _record_on_lost_node(state, name, reference)):
                 await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
             else:
-                await self._operations().remove(name, await self._locate(request, skip_moved=False))
+                node = await self._locate(request, skip_moved=False)
+                await self._operations().remove(name, node, force=force)
         return web.Response()
 
     async def move(self, request: web.Request) -> web.StreamResponse:

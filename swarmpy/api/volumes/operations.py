@@ -21,8 +21,9 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Un
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.plan import features
-from swarmpy.plan.nodes import is_active
-from swarmpy.plan.volumes import check_move, drain_moves, volumes_moving_with
+from swarmpy.plan.nodes import is_active, is_reachable
+from swarmpy.plan.volumes import check_move, drain_moves, services_needing, volumes_moving_with
+from swarmpy.plan.volumes.copies import occupied_message
 from swarmpy.plan.volumes.mounts import node_name, tasks_using
 from swarmpy.ports import MAX_CHUNK_BYTES, Body, ControlPlane, Stream
 from swarmpy.state.snapshot import ClusterState
@@ -47,8 +48,10 @@ class VolumeOperations:
     def __init__(self, control: ControlPlane, new_id: Callable[[], str], emit: Emit) -> None:
         self._control, self._new_id, self._emit = control, new_id, emit
 
-    async def move(self, name: str, source: Node, target: Node, *, overwrite: bool = False) -> None:
-        """Move a volume, together with all others that its tasks use."""
+    async def move(
+        self, name: str, source: Node, target: Node, *, overwrite: bool = False, draining: bool = False
+    ) -> None:
+        """Move a volume and all others that its tasks use. `draining` selects the advice in errors."""
         state = await self._control.read_state()
         check_move(state, name, source.id, target.id)
         names = volumes_moving_with(state, name, source.id)
@@ -59,12 +62,12 @@ class VolumeOperations:
             names, [source, target], f"a move from node {source.hostname} to {target.hostname}"
         )
         async with AsyncExitStack() as stack:
-            imports = []
-            for volume in volumes:  # the target makes its checks before any task is stopped
-                params = vs.ImportParams(
-                    name=volume.name, overwrite=overwrite, labels=volume.labels, size=volume.size or 0
-                )
-                imports.append(await self._open_import(stack, target, params))
+            params = [
+                vs.ImportParams(name=item.name, overwrite=overwrite, labels=item.labels, size=item.size or 0)
+                for item in volumes
+            ]
+            # The target makes its checks before any task is stopped.
+            imports = await self._open_imports(stack, target, params, draining=draining)
             running = await self._hold(stack, lease, names, source)
             for volume, stream in zip(volumes, imports, strict=True):
                 await self._say(f"Copying volume {volume.name} from {source.hostname} to {target.hostname}")
@@ -84,14 +87,7 @@ class VolumeOperations:
         """Move the volumes that replicated services use off a node, one group at a time."""
         while moves := drain_moves(state := await self._control.read_state(), source.id):
             names, target = moves[0][0], state.nodes[moves[0][1]]
-            try:
-                await self.move(names[0], source, target)
-            except AlreadyExists:
-                raise AlreadyExists(
-                    f"node {target.hostname} already has data in volume {' or '.join(names)}: replace it "
-                    f"with `swarmpy volume move {names[0]} --node {source.hostname} --to {target.hostname} "
-                    "--overwrite`, or move the volume to another node, then drain again"
-                ) from None
+            await self.move(names[0], source, target, draining=True)
 
     async def export(self, name: str, node: Node, write: Write, *, stop: bool) -> None:
         """Pass the volume's tar archive to `write`."""
@@ -130,7 +126,7 @@ class VolumeOperations:
         features.require(state := await self._control.read_state(), [features.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
-            stream, checksum = await self._open_import(stack, node, params), vs.Checksum()
+            [stream], checksum = await self._open_imports(stack, node, [params]), vs.Checksum()
             async for data in archive:
                 checksum.update(data)
                 await _data_writer(stream)(data)
@@ -140,10 +136,10 @@ class VolumeOperations:
             await _commit(stream)
             await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
 
-    async def remove(self, name: str, node: Node) -> None:
-        """Remove a volume that no task uses, and its record."""
+    async def remove(self, name: str, node: Node, *, force: bool = False) -> None:
+        """Remove a volume that no task uses, and its record. A service's current data needs `force`."""
         state = await self._control.read_state()
-        _check_unused(state, name, node, "remove the service or its mount first")
+        _check_removable(state, name, node, force=force)
         lease = self._lease((name,), [node], "its removal")
         async with lease.held(), self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
             try:
@@ -169,11 +165,22 @@ class VolumeOperations:
         await stack.enter_async_context(lease.held())
         return len(running)
 
-    async def _open_import(self, stack: AsyncExitStack, node: Node, params: vs.ImportParams) -> Stream:
-        opening = self._control.open_stream(node, vs.IMPORT, msgspec.to_builtins(params))
-        stream = await stack.enter_async_context(opening)
-        await _expect(stream, "ready")
-        return stream
+    async def _open_imports(
+        self, stack: AsyncExitStack, node: Node, imports: list[vs.ImportParams], *, draining: bool = False
+    ) -> list[Stream]:
+        """Open a stream for each import. A refusal names every volume that --overwrite would replace."""
+        streams, occupied = [], []
+        for params in imports:
+            opening = self._control.open_stream(node, vs.IMPORT, msgspec.to_builtins(params))
+            try:
+                streams.append(await stack.enter_async_context(opening))
+                await _expect(streams[-1], "ready")
+            except AlreadyExists:
+                occupied.append(params.name)
+        if occupied:
+            state = await self._control.read_state()
+            raise AlreadyExists(occupied_message(state, occupied, node.id, draining=draining))
+        return streams
 
     async def _read(self, node: Node, volume: vs.LocalVolume, lease: Lease | None, write: Write) -> Body:
         """Pass the volume's archive to `write`, and return the checksum that its node computed."""
@@ -219,6 +226,21 @@ def _check_unused(state: ClusterState, name: str, node: Node, advice: str) -> No
     if tasks := tasks_using(state, name, node.id):
         raise FailedPrecondition(
             f"volume {name} on node {node.hostname} is in use by task {tasks[0].name}: {advice}"
+        )
+
+
+def _check_removable(state: ClusterState, name: str, node: Node, *, force: bool) -> None:
+    if not is_reachable(state.nodes.get(node.id)):
+        forget = f", or use --force --node {node.hostname} to make the cluster forget the volume"
+        raise Unavailable(
+            f"node {node.hostname} is down, so volume {name} cannot be removed: start the node"
+            + (forget if state.volume_on(name, node.id) else "")
+        )
+    _check_unused(state, name, node, "remove the service or its mount first")
+    if not force and (services := services_needing(state, name, node.id)):
+        raise FailedPrecondition(
+            f"volume {name} on node {node.hostname} holds the data of service {', '.join(services)}: remove "
+            "the service or its mount first, or use --force to delete that data"
         )
 
 

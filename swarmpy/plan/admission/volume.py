@@ -99,7 +99,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
         _check_not_held(now, new, command.holder)
         new = replace(
             new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
-            hold=None, provisional=False,
+            hold=None, provisional=False, resumed=False,
         )  # fmt: skip
         stale = replace(
             old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False
@@ -110,7 +110,9 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
 
 
 def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
-    """An import restores a backup, so it takes over one idle slot of each service from the other copies."""
+    """An import restores a backup, so it takes over one idle slot of each service from the other copies.
+    Those may have newer data, so they count as left behind.
+    """
     require_node(state, command.node_id)
     volume = state.volume_on(command.name, command.node_id) or new_volume(
         state, command.name, command.node_id
@@ -124,11 +126,17 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         taken = [user for user in _idle_users(state, other) if users.setdefault(user.service, user) is user]
         if taken or other.unclaimed:
             rest = tuple(user for user in other.users if user not in taken)
-            moved_to = other.moved_to if rest else volume.node_id
-            changes.append(Put(replace(other, users=rest, unclaimed=False, moved_to=moved_to), cause))
+            left_by = tuple(sorted({*other.left_by, *taken}))
+            changes.append(Put(replace(other, users=rest, left_by=left_by, unclaimed=False), cause))
     claimed = tuple(sorted({*volume.users, *users.values()}))
     imported = replace(
-        volume, users=claimed, left_by=(), moved_to="", unclaimed=not claimed, provisional=False
+        volume,
+        users=claimed,
+        left_by=(),
+        moved_to="",
+        unclaimed=not claimed,
+        provisional=False,
+        resumed=False,
     )
     return [Put(imported, cause), *changes]
 

@@ -15,6 +15,7 @@ from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -64,8 +65,8 @@ def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterato
     if not expressions or sum(constraints.node_matches(expressions, node) for node in state.nodes) > 1:
         yield (
             f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
-            f"elsewhere with an empty volume; to make it wait, use --volume-affinity required (label "
-            f"{affinity.LABEL})"
+            "elsewhere, on an empty volume or an older copy; to make it wait, use --volume-affinity required "
+            f"(label {affinity.LABEL})"
         )
 
 
@@ -84,14 +85,15 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
         home = affinity.find_home(state, task)
         if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):
             continue
+        names = sorted(volume.name for volume in home.volumes)
         beside_old = obstacle == NO_ROOM and slot in live and new.view.update.order == "start-first"
         outcome = (
             "waits until it can run there"
             if strength == affinity.REQUIRED or beside_old
-            else "starts on another node without that data"
+            else start_elsewhere(state, user_of(task), names, home.node_id)
         )
         yield (
-            f"volume {', '.join(sorted(volume.name for volume in home.volumes))} stays on node "
+            f"volume {', '.join(names)} stays on node "
             f"{node_name(state, home.node_id)}, which {obstacle}: {user_of(task).name} {outcome}"
         )
 

@@ -29,7 +29,9 @@ from swarmpy.state.snapshot import ClusterState
 
 NO_ROOM = "has no room for the task (reservations, host ports or replicas per node)"
 _UNSUITABLE = "does not meet the task's constraints, platform or plugins"
-_GIVE_UP = "set --volume-affinity preferred to start elsewhere with an empty volume"
+_ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
+_GIVE_UP = f"set --volume-affinity preferred {_ELSEWHERE}"
+_IMPORT = "import a backup on another node with 'swarmpy volume import'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,9 +106,9 @@ class VolumePlacement:
         move = f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
         info = self._info_of(home.node_id)
         if info is None:
-            wait = Wait(f"{where}, which was removed", "restore it with 'swarmpy volume import'")
+            wait = Wait(f"{where}, which was removed", _IMPORT)
         elif not is_reachable(info.node):
-            wait = Wait(f"{where}, which is down", "start the node, restore it with 'swarmpy volume import'")
+            wait = Wait(f"{where}, which is down", f"start the node, {_IMPORT}")
         elif not passes_static_filters(required, info):
             wait = Wait(f"{where}, which {_UNSUITABLE}", move)
         elif not is_usable(info.node):
@@ -142,7 +144,7 @@ class VolumePlacement:
         if user in occupants.slots:
             return Wait(
                 f"{where}, which has no room for the new task beside the old one",
-                "free resources there, or set --volume-affinity none to start elsewhere with an empty volume",
+                f"free resources there, or set --volume-affinity none {_ELSEWHERE}",
             )
         return NO_ROOM
 
@@ -195,22 +197,25 @@ def obstacle_at_home(state: ClusterState, task: Task, node_id: str) -> str:
     return _unavailable(node) or ("" if has_capacity(required, info, task.service_id) else NO_ROOM)
 
 
-def with_volume_waits(state: ClusterState, task: Task, verdicts: list[NodeVerdict]) -> list[NodeVerdict]:
-    """Return the verdicts for a pending task, corrected if it waits for a volume: then no node fits."""
+def with_volume_waits(
+    state: ClusterState, task: Task, verdicts: list[NodeVerdict]
+) -> tuple[list[NodeVerdict], str]:
+    """Return the verdicts for a pending task, and the remedy if it waits for a volume, or else "".
+
+    During such a wait no node fits, and no node has a remedy of its own.
+    """
 
     def info_of(node_id: str) -> NodeInfo | None:
         node = state.nodes.get(node_id)
         return build_node_info(node, 0, state.tasks_on(node_id)) if node is not None else None
 
     if task.id not in state.tasks or not volume_mounts(task.template):
-        return verdicts
+        return verdicts, ""
     wait = VolumePlacement(state, info_of).decide(task, _requirements(state, task))
     if not isinstance(wait, Wait):
-        return verdicts
+        return verdicts, ""
     reason, change = f"the task waits for {wait.text}", wait.remedy or f"wait for {wait.text}"
-    return [
-        NodeVerdict(
-            item.node_id, item.node, fits=False, reasons=(*item.reasons, reason), change=change, cost=1
-        )
-        for item in verdicts
+    blocked = [
+        NodeVerdict(item.node_id, item.node, fits=False, reasons=(*item.reasons, reason)) for item in verdicts
     ]
+    return blocked, change

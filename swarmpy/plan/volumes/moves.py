@@ -32,6 +32,11 @@ def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[s
     return tuple(sorted(found))
 
 
+def services_needing(state: ClusterState, name: str, node_id: str) -> list[str]:
+    """Return the sorted names of the services that keep their current data in the node's volume."""
+    return sorted({task.service_name for task in _next_tasks(state, [name], node_id)})
+
+
 def check_move(state: ClusterState, name: str, source: str, target: str) -> None:
     """Check that the volume and those that move with it can go from one node to another (both IDs), and that
     their users can run there. Raises ClusterError.
@@ -121,9 +126,16 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
         required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
         verdict = evaluate_node(state, required, info, task.service_id)
         if not verdict.fits:
-            return f"{user.name} could not run there ({', '.join(verdict.reasons)}); {verdict.change}"
+            reasons = ", ".join(map(_with_subject, verdict.reasons))
+            return f"{user.name} could not run there ({reasons}); {verdict.change}"
         info.add_task(task, required)
     return ""
+
+
+def _with_subject(reason: str) -> str:
+    """Complete a reason that is worded for a table with a row for each node."""
+    about_node = reason.startswith(("is ", "has ", "already has ", "does not ", "lacks ", "reports "))
+    return f"the node {reason}" if about_node else reason
 
 
 def _is_surplus(state: ClusterState, task: Task) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeUser
 from swarmpy.plan.volumes.affinity import NONE, REQUIRED, affinity_of, keeps_data_of
+from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -25,12 +26,14 @@ def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
             continue
         for volume in state.volumes_of(user):
             if volume.node_id != task.node_id and keeps_data_of(state, task, volume):
+                here = state.volume_on(volume.name, task.node_id)
+                resumed = here is not None and (here.resumed or is_old_copy(here, user))
                 note = (
                     f"{user.name} left volume {volume.name} behind on node "
                     f"{node_name(state, volume.node_id)}: its task on node {node_name(state, task.node_id)} "
                     "does not have that data"
                 )
-                notes[note] = None
+                notes[f"{note}, and uses that node's older copy" if resumed else note] = None
             elif volume.node_id == task.node_id and keeps_data_of(state, task, volume):
                 notes |= dict.fromkeys(_no_longer_shared(state, user, volume))
     return list(notes)
@@ -72,7 +75,7 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
             outcome = (
                 f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
                 if affinity == REQUIRED
-                else "starts on another node without that data"
+                else start_elsewhere(state, user, [name], node.id)
             )
             warnings[f"volume {name} stays on node {node.hostname}: {user.name} {outcome}"] = None
     return list(warnings)

@@ -20,6 +20,7 @@ from swarmpy.model.objects import Task, Volume, VolumeUser
 from swarmpy.plan import features
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import REQUIRED, affinity_of
+from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.mounts import (
     is_local,
     mounts_volume,
@@ -86,12 +87,13 @@ class _Recorder:
         for name, requested in task_volumes(state, task, task.node_id).items():
             blank = new_volume(state, name, task.node_id)
             volume = self.changed.get(blank.id) or state.volumes.get(blank.id) or blank
+            old_copy = volume is not blank and is_old_copy(volume, user)
             if volume is blank or volume.provisional:
                 volume = replace(
                     volume, driver=requested.driver, options=dict(requested.options), provisional=False
                 )
             if is_local(volume) and not self._is_superseded(task, name):
-                volume = self._claim(task, volume)
+                volume = self._claim(task, volume, old_copy=old_copy)
             elif is_local(volume) and user not in volume.users:
                 volume = replace(volume, left_by=_with(volume.left_by, user))
             self.changed[volume.id] = volume
@@ -116,7 +118,7 @@ class _Recorder:
         )
         return current.node_id != task.node_id
 
-    def _claim(self, task: Task, volume: Volume) -> Volume:
+    def _claim(self, task: Task, volume: Volume, *, old_copy: bool) -> Volume:
         user = user_of(task)
         claimed = self._claimed.setdefault(user, [])
         for key in [*(item.id for item in self._state.volumes_of(user)), *claimed] if user.slot else ():
@@ -129,6 +131,8 @@ class _Recorder:
                 self.changed[key] = replace(
                     other, users=_without(other.users, user), left_by=_with(other.left_by, user)
                 )
+                if old_copy and other.name == volume.name:
+                    volume = replace(volume, resumed=True)
         claimed.append(volume.id)
         users = _with(_make_room(self._state, volume.users, user), user)
         return replace(

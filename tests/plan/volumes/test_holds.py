@@ -71,7 +71,7 @@ def test_move_takes_all_volumes_of_a_task_and_lasts(cluster):
 
 def test_move_is_refused_where_the_user_cannot_run(cluster):
     cluster.deploy(stateful(template={"Placement": {"Constraints": ["node.hostname==w1"]}}))
-    with pytest.raises(FailedPrecondition, match=r"db\.1 could not run there \(does not satisfy"):
+    with pytest.raises(FailedPrecondition, match=r"db\.1 could not run there \(the node does not satisfy"):
         check_move(cluster.state, "data", "node-w1", "node-w2")
     with pytest.raises(FailedPrecondition, match="no node can take volume data"):
         drain_moves(cluster.state, "node-w1")
@@ -123,6 +123,13 @@ def test_import_frees_a_task_whose_node_is_lost(cluster):
     cluster.submit(c.RecordVolume(name="data", node_id=f"node-{other_than(home)}"))
     cluster.settle()
     assert cluster.where() == [other_than(home)]
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.settle()
+    old = cluster.state.volume_on("data", f"node-{home}")
+    assert (old.moved_to, old.users, [user.name for user in old.left_by]) == ("", (), ["db.1"])
+    [note] = explain(cluster.state, "db").notes
+    assert note.startswith(f"db.1 left volume data behind on node {home}")
+    assert "older copy" not in note
 
 
 def test_hold_of_an_unknown_volume_leaves_no_record(cluster):

@@ -50,6 +50,24 @@ def _row(volume: dict[str, Any]) -> dict[str, str]:
     return {key: escape_control(value) for key, value in row.items()}
 
 
+def _details(volume: dict[str, Any]) -> dict[str, Any]:
+    """Return a volume with Docker's field names, followed by the cluster's fields in the same style."""
+    return {
+        "CreatedAt": volume["created_at"],
+        "Driver": volume["driver"],
+        "Labels": volume["labels"],
+        "Mountpoint": volume["mountpoint"],
+        "Name": volume["name"],
+        "Node": volume["node"]["name"],
+        "NodeID": volume["node"]["id"],
+        "Size": volume["size"],
+        "Status": volume["status"],
+        "MovedTo": volume["moved_to"],
+        "Services": volume["services"],
+        "Containers": volume["containers"],
+    }
+
+
 def ls(parsed: ParsedArgs) -> int:
     """List volumes. With --quiet, a name that is on several nodes appears once."""
     if parsed.get_bool("quiet") and not parsed.get_str("format"):
@@ -69,7 +87,7 @@ def inspect(parsed: ParsedArgs) -> int:
         volumes += found
         if not found:
             missing.append(escape_control(f"volume {name} not found"))
-    by_index = {str(index): volume for index, volume in enumerate(volumes)}
+    by_index = {str(index): _details(volume) for index, volume in enumerate(volumes)}
     print_inspect(list(by_index), by_index.__getitem__, parsed.get_str("format"))
     if missing:
         raise CommandError("\n".join(missing))

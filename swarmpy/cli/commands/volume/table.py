@@ -43,7 +43,7 @@ GROUP = CommandGroup(
                 Flag(
                     "force",
                     BOOL,
-                    "Forget a volume whose node is down or removed; its files are kept",
+                    "Remove the data of a service that has no task on it, or forget a volume on a lost node",
                     short="f",
                 ),
                 _WHICH_NODE,

@@ -110,6 +110,7 @@ def export(parsed: ParsedArgs) -> int:
                 progress.handle(json.loads(payload))
         if not progress.done:
             raise CommandError(_INTERRUPTED)
+    progress.say(f"Exported volume {name} to {'stdout' if destination == '-' else destination}")
     return 0
 
 
