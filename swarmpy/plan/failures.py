@@ -45,6 +45,14 @@ def is_failure(task: Task) -> bool:
     return exited_on_its_own(task) and (bool(task.status.err) or restarts)
 
 
+def is_current_failure(service: Service, task: Task) -> bool:
+    """Return whether the task failed with the current spec version, and not before the last update or
+    rollback began. An equal spec is not enough: it may be that of an update that was rolled back.
+    """
+    since = service.update.started_at if service.update else 0
+    return is_failure(task) and task.spec_version == service.spec_version and task.state_since >= since
+
+
 def log_task(task: Task | None) -> str:
     """Return the task's ID if it may have logs, or else ""."""
     return task.id if task is not None and task.status.container_id else ""
@@ -55,7 +63,7 @@ def find_failing(now: int, state: ClusterState, service: Service, slots: Iterabl
     failed: list[Task] = []
     exact, looping = True, False
     for slot in slots:
-        history = [task for task in slot.tasks if not is_dirty(service, task, state.nodes.get(task.node_id))]
+        history = _current_history(state, service, slot)
         if not history:
             continue
         streak, newest = _failure_streak(history), history[-1]
@@ -79,6 +87,26 @@ def describe_cause(task: Task) -> str:
     if match := _EXIT_ERROR.fullmatch(task.status.err):
         return f"exit code {match[1]}{match[2]}"
     return f"error: {task.status.err}" if task.status.err else "exit code 0"
+
+
+def _current_history(state: ClusterState, service: Service, slot: Slot) -> list[Task]:
+    """Return the slot's tasks with the current spec, without the failures of earlier updates.
+
+    A task of an older version can outlive an update that only changes the placement. Its failure counts, and
+    shows in a restart with the current version.
+    """
+    version = service.spec_version
+    restarted = {task.replaces for task in slot.tasks if task.not_before and task.spec_version == version}
+    return [
+        task
+        for task in slot.tasks
+        if not is_dirty(service, task, state.nodes.get(task.node_id))
+        and (
+            not is_failure(task)
+            or is_current_failure(service, task)
+            or (task.spec_version != version and task.id in restarted)
+        )
+    ]
 
 
 def _failure_streak(history: list[Task]) -> list[Task]:

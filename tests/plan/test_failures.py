@@ -71,3 +71,29 @@ def test_failures_of_an_older_spec_do_not_count():
     stage.run_agents()
     stage.advance(6)
     assert summary(stage) == "1 of 1 tasks running: converged"
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_failures_of_a_rolled_back_update_do_not_count_for_its_repetition(order):
+    stage = PlanHarness(make_node("a"))
+    config = {"FailureAction": "rollback", "Order": order, "Monitor": 5 * SECOND}
+    key = stage.create(spec("c", UpdateConfig=config))
+    stage.run_agents()
+    for _ in range(2):
+        stage.update(key, spec("c", image="app:2", UpdateConfig=config))
+        assert "failed" not in summary(stage)
+        stage.run_agents()
+        stage.report(max(stage.running(key), key=lambda task: task.created_at), TaskState.FAILED, EXIT_3)
+        for _ in range(3):
+            stage.advance(6)
+            stage.run_agents()
+        assert stage.state.services[key].update.state == "rollback_completed"
+
+
+def test_failure_of_a_task_that_outlived_a_placement_change_counts():
+    stage = PlanHarness(make_node("a"))
+    key = stage.create(spec("c"))
+    stage.run_agents()
+    stage.update(key, spec("c", template={"Placement": {"Constraints": ["node.hostname==a"]}}))
+    crash(stage, key, 1)
+    assert summary(stage).endswith("failed 1 time, last exit code 3")
