@@ -6,6 +6,8 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
+from swarmpy.plan.explain import task_report
+from swarmpy.plan.failures import describe_cause, is_failure
 from swarmpy.plan.nodes import is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots
@@ -23,6 +25,8 @@ class Departure:
     replacement: str
     """The state of the task that takes over, or "" if there is none yet."""
     detail: str
+    waits: tuple[str, ...] = ()
+    """What keeps a replacement that has a node from running."""
 
 
 def departures(state: ClusterState, node: Node) -> list[Departure]:
@@ -42,22 +46,25 @@ def departures(state: ClusterState, node: Node) -> list[Departure]:
     for task in sorted(leaving, key=lambda item: holds_resources(item.status.state)):
         slot = slots.get((task.service_id, task.slot_key))
         elsewhere = [other for other in slot.live if other.node_id != node.id] if slot else []
-        departure = _departure(state, task, elsewhere[-1] if elsewhere else None)
+        departure = _departure(state, slot, task, elsewhere[-1] if elsewhere else None)
         was_moved = task.status.state == TaskState.SHUTDOWN or is_evicted(task)
         if not departure.left or (was_moved and departure.replacement not in ("", "running")):
             found[departure.name] = departure
     return [found[name] for name in sorted(found)]
 
 
-def _departure(state: ClusterState, task: Task, replacement: Task | None) -> Departure:
+def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: Task | None) -> Departure:
     left = not holds_resources(task.status.state)
     name = f"{task.service_name}.{task.slot}" if isinstance(task.slot_key, int) else task.service_name
     detail = "stopped" if left else "stopping" if task.desired > TaskState.RUNNING else "running"
-    if replacement is None:
+    if slot is None or replacement is None:
         return Departure(name, left, "", "waiting for its turn" if detail == "running" else detail)
     status, target = replacement.status, state.nodes.get(replacement.node_id)
     if target is None:
         detail += f"; its replacement has nowhere to go: {status.err or 'not scheduled yet'}"
-    else:
-        detail += f"; its replacement is {status.state.api_name} on node {target.hostname}"
-    return Departure(name, left, status.state.api_name, detail)
+        return Departure(name, left, status.state.api_name, detail)
+    detail += f"; its replacement is {status.state.api_name} on node {target.hostname}"
+    waits = task_report(state, slot, replacement).waits
+    if (previous := state.tasks.get(replacement.replaces)) is not None and is_failure(previous):
+        waits += (f"the previous attempt ended with {describe_cause(previous)}",)
+    return Departure(name, left, status.state.api_name, detail, waits)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
 from swarmpy.cli.client import ApiError
@@ -24,7 +26,8 @@ class Replies:
 
 def test_wait_outlasts_an_election_and_warns_about_what_is_not_running(capsys):
     stuck = MOVING | {"left": True, "detail": "has nowhere to go\x1b[2J"}
-    wait_for_node(Replies(REPORT, ApiError(503, "no leader"), REPORT | {"tasks": [stuck]}), "id", "drain")
+    replies = Replies(REPORT, ApiError(503, "no leader"), REPORT | {"tasks": [stuck]})
+    wait_for_node(replies, "id", "drain", count(step=5).__next__)
     out, err = capsys.readouterr()
     assert "web.1: waiting for its turn" in out
     assert "Warning: task web.1 has nowhere to go" in err
@@ -37,3 +40,22 @@ def test_wait_outlasts_an_election_and_warns_about_what_is_not_running(capsys):
 def test_wait_fails_if_the_node_cannot_be_emptied(change, message):
     with pytest.raises(CommandError, match=message):
         wait_for_node(Replies(REPORT, REPORT | change), "id", "drain")
+
+
+def replaced(state, **fields):
+    task = MOVING | {"left": True, "replacement": state, "detail": f"stopped; its replacement is {state}"}
+    return REPORT | {"tasks": [task | fields]}
+
+
+def test_wait_lasts_until_the_replacements_run(capsys):
+    done = REPORT | {"tasks": [], "state": "down"}
+    replies = Replies(replaced("pending"), replaced("ready"), replaced("starting"), done)
+    wait_for_node(replies, "id", "drain", count().__next__)
+    out, err = capsys.readouterr()
+    assert (replies.remaining, err, out.splitlines()[-1]) == ([], "", "web.1: done")
+
+
+def test_wait_gives_up_on_a_stuck_replacement_and_says_why(capsys):
+    stuck = replaced("starting", waits=["not healthy yet"])
+    wait_for_node(Replies(stuck, stuck, stuck), "id", "drain", count(step=25).__next__)
+    assert capsys.readouterr().err.endswith("is starting, and is not running after 60 s: not healthy yet\n")

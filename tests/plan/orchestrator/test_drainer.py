@@ -217,3 +217,12 @@ def test_node_update_warns_about_tasks_with_nowhere_to_go(constraint, change, wa
     command = UpdateNode(node=node.id, version=node.version, spec=json.dumps(json.loads(node.spec) | change))
     warnings = admission.update(stage.now, stage.state, command, {})[1].warnings
     assert ["no other node can take 2 of its 2 tasks" in text for text in warnings] == [True] * warns
+
+
+def test_progress_says_what_a_replacement_waits_for():
+    stage, key = started(web("stop-first"))
+    drain(stage, "w1")
+    [stopping] = [task for task in stage.tasks(key) if task.desired > TaskState.RUNNING]
+    stage.report(stopping, TaskState.SHUTDOWN)
+    [moved] = [item for item in departures(stage.state, stage.state.nodes["node-w1"]) if item.left]
+    assert moved.waits[0].startswith("not yet accepted by node")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
 from typing import Any
 
 from swarmpy.cli.client import ApiError, Client
@@ -14,10 +15,15 @@ from swarmpy.cli.parser.definitions import CommandError
 
 MAX_UNAVAILABLE_POLLS = 5
 """Consecutive polls that may find no leader. The daemon itself waits for one before it fails a poll."""
+PLACEMENT_TIMEOUT, START_TIMEOUT = 2.0, 60.0
+"""Seconds that the replacements get, once the node is empty, to be assigned to a node and to run."""
 
 
-def wait_for_node(client: Client, node_id: str, availability: str) -> None:
-    """Wait until the node has its requested role and no task is left that must leave it.
+def wait_for_node(
+    client: Client, node_id: str, availability: str, now: Callable[[], float] = time.monotonic
+) -> None:
+    """Wait until the node has its requested role and no task is left that must leave it, and then for a
+    limited time until the replacements run. Warns of those that do not.
 
     Raises CommandError if the node goes down first, or if its availability no longer is `availability`.
     """
@@ -29,11 +35,23 @@ def wait_for_node(client: Client, node_id: str, availability: str) -> None:
             _check(status, availability)
             time.sleep(POLL_INTERVAL)
             status = _poll(client, node_id)
+        emptied_at = now()
+        while now() - emptied_at < max(map(_timeout, status["tasks"]), default=0):
+            time.sleep(POLL_INTERVAL)
+            status = _poll(client, node_id)
+            _show(writer, status, seen)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise
     for task in status["tasks"]:
-        warn(escape_control(f"Warning: task {task['name']} {task['detail']}"))
+        text = f"Warning: task {task['name']} {task['detail']}"
+        if waits := task.get("waits"):
+            text += f", and is not running after {START_TIMEOUT:g} s: {'; '.join(waits)}"
+        warn(escape_control(text))
+
+
+def _timeout(task: dict[str, Any]) -> float:
+    return PLACEMENT_TIMEOUT if task["replacement"] in ("", "new", "pending") else START_TIMEOUT
 
 
 def _poll(client: Client, node_id: str) -> Any:
@@ -49,7 +67,7 @@ def _poll(client: Client, node_id: str) -> Any:
 
 
 def _show(writer: ProgressWriter, status: dict[str, Any], seen: set[str]) -> bool:
-    """Update the display, and return whether the wait must continue."""
+    """Update the display, and return whether the node has yet to change its role or stop a task."""
     details = {task["name"]: task["detail"] for task in status["tasks"]}
     seen.update(details)
     for name in sorted(seen):
