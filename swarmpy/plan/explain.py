@@ -339,7 +339,8 @@ def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
         f"{'accepts new tasks' if info.ready else 'does not accept new tasks'}: {status}, "
         f"{node.view.availability}; {format_cpus(max(info.cpus, 0))} of "
         f"{format_cpus(description.nano_cpus)} CPU and {format_bytes(max(info.memory, 0))} of "
-        f"{format_bytes(description.memory_bytes)} memory free; {info.active_tasks} tasks"
+        f"{format_bytes(description.memory_bytes)} memory free; {info.active_tasks} "
+        f"{'task' if info.active_tasks == 1 else 'tasks'}"
     )
     tasks = tuple(
         TaskReport(task.id, task.name, task.status.state.api_name, task.desired.api_name, node.hostname,

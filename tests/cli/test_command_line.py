@@ -340,3 +340,13 @@ sys.exit(main())
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
+
+
+def test_explain_suggests_nothing_if_no_task_is_waiting(daemon: FakeDaemon, swarmpy: Run) -> None:
+    node = {"node": "m1", "fits": False, "reasons": ["is a manager"], "change": "demote node m1"}
+    daemon.explanation = {"name": "web", "tasks": [{"state": "running"}], "nodes": [node]}
+    assert swarmpy("explain", "web").out.splitlines()[-2:] == [
+        "NODE      FITS      REASON",
+        "m1        no        is a manager",
+    ]
+    assert "demote node m1" in swarmpy("explain", "--json", "web").out

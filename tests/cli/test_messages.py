@@ -22,6 +22,8 @@ from tests.cli.conftest import Run
         ("SERVICE ls", 1, "service"),
         ("service craete", 1, "create"),
         ("service lst", 1, "list"),
+        ("volume mv", 1, "move"),
+        ("svc ls", 1, "service"),
         ("--hots x info", 125, "--host"),
         ("service --hlep", 125, "--help"),
         ("service create --replcias=2 web", 125, "--replicas"),

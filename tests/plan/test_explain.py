@@ -37,7 +37,7 @@ HOST_PORT = {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 80
         ([make_node("a", memory=GIB // 2)], {"template": reserve(MemoryBytes=GIB)},
          ("needs 1GiB memory, has 512MiB of 512MiB free",), "lower reserve-memory to 512MiB"),
         ([make_node("a")], {"template": placed("node.labels.zone==b")},
-         ("does not satisfy node.labels.zone==b: the node has ''",), "add label zone=b to node a"),
+         ("does not satisfy node.labels.zone==b: the node has no such label",), "add label zone=b to node a"),
         ([make_node("a", labels={"zone": "b"})], {"template": placed("node.labels.zone!=b")},
          ("does not satisfy node.labels.zone!=b: the node has 'b'",), "remove label zone from node a"),
         ([make_node("a")], {"template": placed("node.role==manager")},
@@ -230,7 +230,7 @@ def test_nodes_and_references():
     stage = PlanHarness(make_node("a", cpus=4), make_node("b", availability="pause"))
     stage.create(spec("web", template=reserve(NanoCPUs=10**9)))
     assert explain(stage.state, "a").summary == (
-        "accepts new tasks: ready, active; 3 of 4 CPU and 8GiB of 8GiB memory free; 1 tasks"
+        "accepts new tasks: ready, active; 3 of 4 CPU and 8GiB of 8GiB memory free; 1 task"
     )
     assert "does not accept new tasks" in explain(stage.state, "node-b").summary
     with pytest.raises(NotFound):

@@ -12,7 +12,8 @@ MAX_SUGGESTIONS = 3
 def suggest(word: str, known: Iterable[str]) -> str:
     """Return a paragraph to append to an error about `word`, or "" if nothing in `known` is like it.
 
-    Names that `word` abbreviates come first, then the most similar name. Case and leading dashes are ignored.
+    Names that `word` abbreviates come first, then the most similar name, then names that it contracts, as
+    "mv" does "move". Case and leading dashes are ignored.
     """
     from difflib import get_close_matches
 
@@ -23,5 +24,12 @@ def suggest(word: str, known: Iterable[str]) -> str:
         matches = get_close_matches(typed, list(names), 1, MIN_SIMILARITY)
     else:
         matches = longer
+    matches = matches or sorted(name for name in names if _contracts(typed, name))[:MAX_SUGGESTIONS]
     quoted = " or ".join(f"'{names[match]}'" for match in matches)
     return f"\n\nDid you mean {quoted}?" if quoted else ""
+
+
+def _contracts(typed: str, name: str) -> bool:
+    """Return whether `typed` is the first letter of `name` and some of its later letters, in order."""
+    rest = iter(name[1:])
+    return len(typed) > 1 and name.startswith(typed[0]) and all(letter in rest for letter in typed[1:])

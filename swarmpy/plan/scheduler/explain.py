@@ -206,12 +206,26 @@ def _check_constraints(required: Requirements, info: NodeInfo) -> list[Obstacle]
             )
             continue
         if not one.matches(info.node):
-            value = constraints.lookup(one.key, info.node)
-            actual = "unknown node property" if value is None else f"the node has '{value}'"
+            actual = _describe_value(one.key, info.node)
             obstacles.append(
                 Obstacle(f"does not satisfy {one}: {actual}", *_constraint_remedy(one, info.node))
             )
     return obstacles
+
+
+def _describe_value(key: str, node: Node) -> str:
+    value = constraints.lookup(key, node)
+    if value is None:
+        return "unknown node property"
+    if value:
+        return f"the node has '{value}'"
+    for prefix, labels in (
+        (NODE_LABEL_PREFIX, node.view.labels),
+        (constraints.ENGINE_LABEL_PREFIX, node.description.engine_labels),
+    ):
+        if key.lower().startswith(prefix) and key[len(prefix) :] not in labels:
+            return "the node has no such label"
+    return "the node's value is empty"
 
 
 def _constraint_remedy(one: Constraint, node: Node) -> tuple[str, int]:
@@ -263,7 +277,8 @@ def _check_max_replicas(required: Requirements, info: NodeInfo, service_id: str)
     count = info.active_by_service.get(service_id, 0)
     if not required.max_replicas or count < required.max_replicas:
         return []
-    return [Obstacle(f"already has {count} tasks of the service, and the limit is {required.max_replicas}",
+    tasks = "1 task" if count == 1 else f"{count} tasks"
+    return [Obstacle(f"already has {tasks} of the service, and the limit is {required.max_replicas}",
                    f"raise replicas-max-per-node to {count + 1}", 1)]  # fmt: skip
 
 

@@ -53,7 +53,9 @@ def format_explanation(response: dict[str, Any]) -> list[str]:
     nodes = response.get("nodes") or []
     if nodes:
         header = ["NODE", "FITS", "REASON", "SUGGESTED CHANGE"]
-        lines += ["", *align_columns([header, *(_node_row(node) for node in nodes)])]
+        waiting = any(task.get("state") in ("new", "pending") for task in tasks)
+        table = [row if waiting else row[:-1] for row in (header, *map(_node_row, nodes))]
+        lines += ["", *align_columns(table)]
     if response.get("smallest_change"):
         lines += ["", f"Smallest change: {response['smallest_change']}"]
     if response.get("notes"):
