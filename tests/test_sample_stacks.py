@@ -2,6 +2,8 @@
 
 import base64
 import json
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -32,3 +34,20 @@ def test_a_sample_is_admitted(name):
     )
     steps = stack.plan(stage.now, stage.state, wanted, "seed")
     assert [step.action for step in steps] == ["create"] * (1 + len(files) + len(found.services))
+
+
+@pytest.mark.skipif(not shutil.which("busybox"), reason="needs BusyBox")
+@pytest.mark.parametrize(("refusals", "result"), [(3, (0, "Hello\n", "")), (1000, (1, "", "refused\n"))])
+def test_the_hello_job_retries_for_a_limited_time(refusals, result):
+    path = Path(__file__).parents[1] / "deploy/stacks/hello/compose.yaml"
+    found = compose.convert(compose.load([str(path)], environ={"GREETING_PASSWORD": "x"}), "s")
+    [job] = [service for service in found.services if service["Name"] == "s_check"]
+    # Shell functions stand in for the secret, the request and the pauses.
+    stand_ins = f"""
+        cat() {{ echo x; }}
+        sleep() {{ slept=$((slept + 1)); }}
+        timeout() {{ [ $((slept)) -ge {refusals} ] && echo Hello || {{ echo refused >&2; false; }}; }}
+    """
+    script = stand_ins + job["TaskTemplate"]["ContainerSpec"]["Args"][-1]
+    done = subprocess.run(["busybox", "sh", "-c", script], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == result

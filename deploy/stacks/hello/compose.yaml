@@ -28,7 +28,20 @@ services:
 
   check:
     image: ${IMAGE:-busybox}
-    command: sh -c 'wget -q -O - "http://admin:$$(cat /run/secrets/password)@web/private/"'
+    # Services start and update at the same time, so the job retries until the server has the current password.
+    command:
+      - sh
+      - -c
+      - |
+        trap 'exit 1' TERM
+        url="http://admin:$$(cat /run/secrets/password)@web/private/"
+        attempts=60
+        until reply=$$(timeout 5 wget -q -O - "$$url" 2>&1); do
+          attempts=$$((attempts - 1))
+          [ $$attempts -gt 0 ] || { echo "$$reply" >&2; exit 1; }
+          sleep 1
+        done
+        echo "$$reply"
     secrets:
       - password
     deploy:
