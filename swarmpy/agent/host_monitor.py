@@ -17,7 +17,11 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL = 3.0
 """Seconds between polls. A poll takes a few milliseconds; slower ones are spaced further apart."""
 REPORT_BURST, REPORT_INTERVAL = 5, 30.0
-"""Changes that are reported at once, and the seconds per change after those. Each is a Raft log write."""
+"""Changes that are reported at once, and the seconds per change after those. Each is a Raft log write.
+
+Changes that add a port are counted apart from the others, so that a node's first bridges, addresses and
+routes do not hold back a new listener.
+"""
 ENGINE_TIMEOUT = 2.0
 ENGINE_POLLS = 3
 """Polls that list the containers after their sockets changed. A container binds ports before it is listed."""
@@ -26,6 +30,20 @@ ENGINE_PROGRAMS = (ENGINE_DAEMON, ENGINE_PROXY)
 """The programs that hold the host ports of containers."""
 MAX_START_TIME = 30.0
 """Seconds for which a new socket of dockerd is assumed to belong to a container that is still starting."""
+
+
+class _ReportLimit:
+    """A token bucket of reports."""
+
+    def __init__(self) -> None:
+        self._full_at = float("-inf")
+
+    def take(self, now: float) -> bool:
+        """Take a token, and return whether there was one."""
+        if self._full_at - now > (REPORT_BURST - 1) * REPORT_INTERVAL:
+            return False
+        self._full_at = max(self._full_at, now) + REPORT_INTERVAL
+        return True
 
 
 class HostMonitor:
@@ -58,8 +76,7 @@ class HostMonitor:
         """When each of dockerd's sockets is no longer new; None before the first poll."""
         self._poll_throttle = Throttle(idle_factor=10.0, max_delay=30.0)
         self._network_throttle = Throttle(idle_factor=1000.0, max_delay=60.0)
-        self._refilled_at = float("-inf")
-        """When the token bucket of reports will be full again."""
+        self._new_port_limit, self._other_limit = _ReportLimit(), _ReportLimit()
         self._last_error = ""
 
     async def run(self) -> None:
@@ -88,9 +105,11 @@ class HostMonitor:
                 self._last_error = str(error)
                 return
         self._last_error = ""
-        now = asyncio.get_running_loop().time()
-        if self._current != self.reported and self._refilled_at - now <= (REPORT_BURST - 1) * REPORT_INTERVAL:
-            self._refilled_at = max(self._refilled_at, now) + REPORT_INTERVAL
+        if self._current == self.reported:
+            return
+        adds_port = not set(self._current.ports) <= set(self.reported.ports)
+        limit = self._new_port_limit if adds_port else self._other_limit
+        if limit.take(asyncio.get_running_loop().time()):
             self.reported = self._current
             self._on_change()
 

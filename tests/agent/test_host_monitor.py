@@ -129,3 +129,20 @@ def test_port_of_a_starting_task_is_not_the_engines() -> None:
         running.cancel()
 
     rig.run(scenario)
+
+
+def test_other_changes_do_not_hold_back_a_new_listener() -> None:
+    rig = AgentRig()
+
+    async def scenario() -> None:
+        monitor = HostMonitor(rig.sockets, SimEngine(rig.dockerd), set, lambda: None)
+        rig.sockets.host_programs = [HostSocket("tcp", "::", 1000 + 2 * n, "nc") for n in range(10)]
+        while rig.sockets.host_programs:
+            await monitor.read()
+            rig.sockets.host_programs.pop()
+        assert await monitor.read() != monitor.reported, "the limit is reached"
+        rig.sockets.host_programs = [SSHD]
+        await monitor.read()
+        assert [port.first for port in monitor.reported.ports] == [22]
+
+    rig.run(scenario)

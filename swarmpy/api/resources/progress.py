@@ -10,7 +10,8 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.failures import find_failing, is_failure, log_task
+from swarmpy.plan.failures import find_failing, is_current_failure, is_failure, log_task
+from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -19,6 +20,7 @@ from swarmpy.state.snapshot import ClusterState
 
 class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
     services: tuple[str, ...] = ()
+    conflicts: bool = False
 
 
 class ProgressApi:
@@ -33,11 +35,15 @@ class ProgressApi:
 
     async def progress(self, request: web.Request) -> web.Response:
         """Report progress for {"Services": [ID, ...]}. Unknown services are omitted."""
-        ids = dict.fromkeys(body.convert(_ProgressBody, await body.read_object(request)).services)
+        query = body.convert(_ProgressBody, await body.read_object(request))
         state = await self._context.control().read_state()
-        found = (state.services[key] for key in ids if key in state.services)
+        found = [state.services[key] for key in dict.fromkeys(query.services) if key in state.services]
         now = max(self._context.clock.now(), state.at)
-        return render.json_response({"services": [_progress(now, state, item) for item in found]})
+        statuses = [_progress(now, state, item) for item in found]
+        if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
+            for status, service in zip(statuses, found, strict=True):
+                status["conflicts"] = host_conflicts.service_warnings(state, None, service)
+        return render.json_response({"services": statuses})
 
 
 def _error(task: Task) -> str:
@@ -53,6 +59,8 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     failed = [task for task in state.tasks_of(service.id) if is_failure(task)]
     if service.update.state in ("rollback_started", "rollback_completed"):
         failed = [task for task in failed if task.spec_version != service.spec_version]
+    else:
+        failed = [task for task in failed if is_current_failure(service, task)]
     last = max(failed, key=lambda task: task.state_since, default=None)
     return {
         "state": service.update.state,
@@ -65,7 +73,7 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
 def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
     counts = compute_progress(state, service)
     tasks = [task for task in state.tasks_of(service.id) if task.spec_version == service.spec_version]
-    failed = [task for task in tasks if is_failure(task)]
+    failed = [task for task in tasks if is_current_failure(service, task)]
     pending = (task for task in tasks if task.status.state == TaskState.PENDING)
     return {
         "id": service.id,

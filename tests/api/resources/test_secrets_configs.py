@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.model.host_usage import HostPort, HostUsage
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import TaskStatus, UpdateStatus
 from swarmpy.state.changes import Put
@@ -179,6 +180,19 @@ async def test_progress_reports_failure_of_earlier_spec(rig):
     rig.control.evolve([Put(failed), Put(rolled_back)])
     _, said = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [key, "gone"]})
     assert [(item["update"]["error"], item["failures"]) for item in said["services"]] == [("no image", [])]
+    rig.control.evolve([Put(replace(rolled_back, update=UpdateStatus(state="updating", started_at=2)))])
+    _, said = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [key]})
+    assert said["services"][0]["update"]["error"] == "", "the next update has not failed"
+
+
+async def test_progress_lists_port_conflicts_on_request(rig):
+    key = await rig.create(EndpointSpec={"Ports": [{"TargetPort": 80, "PublishedPort": 2222}]})
+    node = next(iter(rig.control.current.nodes))
+    host = HostUsage(ports=(HostPort(2222, 2222, "tcp", "", "program httpd"),))
+    rig.control.evolve([Put(replace(node, description=replace(node.description, host=host)))])
+    _, said = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [key], "Conflicts": True})
+    [conflict] = said["services"][0]["conflicts"]
+    assert "is also used by program httpd" in conflict
 
 
 async def test_a_port_can_move_to_an_earlier_service_and_prune_removes_the_rest(rig):

@@ -49,13 +49,16 @@ def create(parsed: ParsedArgs) -> int:
     resolve_image(client, spec, auth, query_registry=not parsed.get_bool("no-resolve-image"))
     headers = {"X-Registry-Auth": auth} if auth else None
     response = client.call("POST", "/services/create", spec, headers=headers)
-    for warning in response.get("Warnings") or []:
+    warnings = response.get("Warnings") or []
+    for warning in warnings:
         warn(warning)
     echo(response["ID"])
     if not parsed.get_bool("detach"):
+        from swarmpy.cli.commands.service.port_conflicts import publishes_ports, warn_of_late_conflicts
         from swarmpy.cli.commands.service.progress import wait_for_service
 
-        wait_for_service(client, response["ID"], quiet=parsed.get_bool("quiet"))
+        with warn_of_late_conflicts(client, [response["ID"]] if publishes_ports(spec) else [], warnings):
+            wait_for_service(client, response["ID"], quiet=parsed.get_bool("quiet"))
     return 0
 
 

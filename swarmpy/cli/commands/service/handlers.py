@@ -196,15 +196,19 @@ def remove(parsed: ParsedArgs) -> int:
 
 def send_update(
     client: Client, service: dict[str, Any], query: dict[str, str], headers: dict[str, str] | None = None
-) -> None:
-    """Write back a service's spec, conditional on the version that was read. Warnings go to stderr."""
+) -> list[str]:
+    """Write back a service's spec, conditional on the version that was read. Prints the daemon's warnings to
+    stderr and returns them.
+    """
     query = {"version": str(service["Version"]["Index"]), **query}
     path = f"/services/{service['ID']}/update"
     response = client.call("POST", path, service["Spec"], query=query, headers=headers)
-    for warning in (response or {}).get("Warnings") or []:
+    warnings: list[str] = (response or {}).get("Warnings") or []
+    for warning in warnings:
         warn(warning)
     if note := idle_rollback_warning(service) if "rollback" in query else paused_update_warning(service):
         warn(note)
+    return warnings
 
 
 def _scale_one(client: Client, reference: str, number: str) -> None:

@@ -14,6 +14,11 @@ from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_reso
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
 from swarmpy.cli.commands.service.list_warnings import list_edit_warnings
+from swarmpy.cli.commands.service.port_conflicts import (
+    publishes_ports,
+    read_conflicts,
+    warn_of_late_conflicts,
+)
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
 from swarmpy.cli.commands.service.spec import (
     Spec,
@@ -80,19 +85,27 @@ def update(parsed: ParsedArgs) -> int:
             query_registry=not parsed.get_bool("no-resolve-image"),
             previous=old_image,
         )
-    send_update(client, service, query, headers)
+    waits = not parsed.get_bool("detach")
+    watched = [service["ID"]] if waits and publishes_ports(service["Spec"]) else []
+    known = read_conflicts(client, watched)
+    known += send_update(client, service, query, headers)
     if parsed.has("image") and not service.get("JobStatus"):
         _warn_if_image_is_stale(before, service["Spec"])
     echo(reference)
-    if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.progress import wait_for_service
-
-        rolled_back = wait_for_service(
-            client, reference, quiet=parsed.get_bool("quiet"), manual_rollback="rollback" in query
-        )
-        if rolled_back and parsed.get_bool("fail-on-rollback"):
-            raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
+    if waits:
+        with warn_of_late_conflicts(client, watched, known):
+            _wait(client, reference, parsed)
     return 0
+
+
+def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
+    from swarmpy.cli.commands.service.progress import wait_for_service
+
+    rolled_back = wait_for_service(
+        client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")
+    )
+    if rolled_back and parsed.get_bool("fail-on-rollback"):
+        raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
 
 
 def _warn_if_image_is_stale(before: Spec, after: Spec) -> None:

@@ -11,6 +11,11 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli import image_registry
 from swarmpy.cli.client import ApiError, Client
+from swarmpy.cli.commands.service.port_conflicts import (
+    publishes_ports,
+    read_conflicts,
+    warn_of_late_conflicts,
+)
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.progress import wait_for_services
@@ -65,6 +70,7 @@ def deploy(parsed: ParsedArgs) -> int:
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _pin_images(client.host, stack.services, deployed, auth, resolve)
+    known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
     steps = _send_deploy(client, name, stack, auth, parsed)
     for step in steps:
         for warning in step["warnings"]:
@@ -84,9 +90,10 @@ def deploy(parsed: ParsedArgs) -> int:
     if not parsed.get_bool("detach"):
         services = [step for step in steps if step["kind"] == "service" and step["action"] != "remove"]
         unchanged = {step["id"] for step in services if step["action"] == "keep"}
-        wait_for_services(
-            client, [step["id"] for step in services], quiet=parsed.get_bool("quiet"), unchanged=unchanged
-        )
+        ids = [step["id"] for step in services]
+        known += (warning for step in services for warning in step["warnings"])
+        with warn_of_late_conflicts(client, ids, known):
+            wait_for_services(client, ids, quiet=parsed.get_bool("quiet"), unchanged=unchanged)
     return 0
 
 

@@ -1,0 +1,50 @@
+"""Warnings for conflicts with the hosts' ports that become known while a command waits.
+
+Nodes report their ports every few seconds, so the daemon's reply to a change misses a program that has only
+just begun to listen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from swarmpy.cli.client import Client
+from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.format.output import warn
+from swarmpy.cli.parser.definitions import CommandError
+
+
+def publishes_ports(spec: dict[str, Any]) -> bool:
+    """Return whether the service spec publishes a port."""
+    return bool((spec.get("EndpointSpec") or {}).get("Ports"))
+
+
+def read_conflicts(client: Client, ids: Collection[str]) -> list[str]:
+    """Return the services' port conflicts. They are only advice, so a failure to read them is ignored."""
+    if not ids:
+        return []
+    try:
+        response = client.call("POST", "/swarmpy/v1/progress", {"Services": list(ids), "Conflicts": True})
+    except CommandError:
+        return []
+    return [text for status in response["services"] for text in status.get("conflicts") or ()]
+
+
+@contextmanager
+def warn_of_late_conflicts(client: Client, ids: Collection[str], known: Iterable[str]) -> Iterator[None]:
+    """After the block, warn of the conflicts that are not `known`. They may be why it raised CommandError."""
+
+    def report() -> None:
+        skipped = set(known)
+        for text in read_conflicts(client, ids):
+            if text not in skipped:
+                warn(f"Warning: {escape_control(text)}")
+
+    try:
+        yield
+    except CommandError:
+        report()
+        raise
+    report()
