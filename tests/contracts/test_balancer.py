@@ -340,7 +340,7 @@ async def test_provisional_fingerprint_is_finalized(lab: Lab) -> None:
     try:
         await balancer.apply(lab.client, first, None)
         print_of = await balancer.apply(lab.client, second, first)
-        assert await NftBalancer().observe(lab.client) == print_of, "for an agent that begins anew, too"
+        assert await NftBalancer().observe(lab.client) == print_of, "also for a restarted agent"
         run_in_netns(lab.client, libnftables.run, "table ip other {}\n")
         assert await balancer.observe(lab.client) == print_of
         assert await NftBalancer().observe(lab.client) == print_of

@@ -101,8 +101,8 @@ def lab() -> Iterator[Lab]:
     try:
         made.bridge("under")
         made.one, made.two = Member(made, "one", ONE, TWO), Member(made, "two", TWO, ONE)
-        made.stranger = made.space("stranger")
-        made.plug(made.stranger, "eth0", "under", f"{NON_MEMBER[0]}/24", f"{NON_MEMBER[1]}/64")
+        made.outsider = made.space("outsider")
+        made.plug(made.outsider, "eth0", "under", f"{NON_MEMBER[0]}/24", f"{NON_MEMBER[1]}/64")
         made.behind = made.space("behind")
         one, behind = made.name(made.one.space), made.name(made.behind)
         ip(f"-n {one} link add docker0 type veth peer name eth0 netns {behind}")
@@ -153,19 +153,19 @@ def forge(space: str, target: str, data: bytes, *, port: int = PORT, source: str
 async def test_member_frames_pass_and_others_are_dropped(guard: NftFirewall, lab: Lab, version: int) -> None:
     number = (4, 6).index(version)
     vni = VNI + version
-    forge(lab.stranger, ONE[number], frame(b"before", vni))
+    forge(lab.outsider, ONE[number], frame(b"before", vni))
     assert lab.ears["one"].heard(number, lab.two, b"first") == [b"before"], "nothing to guard against"
     await guard.apply(BOTH)
-    forge(lab.stranger, ONE[number], frame(b"forged", vni))
+    forge(lab.outsider, ONE[number], frame(b"forged", vni))
     assert lab.ears["one"].heard(number, lab.two, b"second") == []
 
 
 async def test_non_member_fragments_are_dropped(guard: NftFirewall, lab: Lab) -> None:
     big = frame(b"x" * 3000, VNI + 4)
-    forge(lab.stranger, ONE[0], big)
+    forge(lab.outsider, ONE[0], big)
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"x" * 1986], "fragments do not arrive at all"
     await guard.apply(BOTH)
-    forge(lab.stranger, ONE[0], big)
+    forge(lab.outsider, ONE[0], big)
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
@@ -300,7 +300,7 @@ def payloads(ear: socket.socket, last: bytes) -> list[bytes]:
 
 async def test_other_ports_and_hosts_are_unaffected(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(BOTH)
-    with run_in_netns(lab.stranger, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
+    with run_in_netns(lab.outsider, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", PORT))
         ear.settimeout(10)
         assert process(lab.one.space, NON_MEMBER[0], PORT, b"own") == "sent"
@@ -310,16 +310,16 @@ async def test_other_ports_and_hosts_are_unaffected(guard: NftFirewall, lab: Lab
     with run_in_netns(lab.one.space, socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as ear:
         ear.bind(("", 4000))
         ear.settimeout(10)
-        forge(lab.stranger, ONE[0], b"other", port=4000)
+        forge(lab.outsider, ONE[0], b"other", port=4000)
         assert ear.recv(100) == b"other"
 
 
 async def test_members_are_added_and_removed(guard: NftFirewall, lab: Lab) -> None:
     await guard.apply(replace(BOTH, peers=(*TWO, NON_MEMBER[0])))
-    forge(lab.stranger, ONE[0], frame(b"welcome", VNI + 4))
+    forge(lab.outsider, ONE[0], frame(b"welcome", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"first") == [b"welcome"]
     await guard.apply(BOTH)
-    forge(lab.stranger, ONE[0], frame(b"farewell", VNI + 4))
+    forge(lab.outsider, ONE[0], frame(b"farewell", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"second") == []
 
 
@@ -340,8 +340,8 @@ async def test_drift_is_detected_and_repaired(guard: NftFirewall, lab: Lab, how:
     run_in_netns(lab.one.space, libnftables.run, DRIFTS[how] + "\n")
     assert await guard.observe() != mark
     assert await guard.apply(BOTH) == mark == await guard.observe()
-    assert await NftFirewall(lab.one.space).observe() == mark, "an agent that starts anew knows its own"
-    forge(lab.stranger, ONE[0], frame(b"forged", VNI + 4))
+    assert await NftFirewall(lab.one.space).observe() == mark, "a restarted agent recognizes its rules"
+    forge(lab.outsider, ONE[0], frame(b"forged", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"last") == []
     if how == "flushed":
         run_in_netns(lab.one.space, open_forwarding)
@@ -355,7 +355,7 @@ async def test_other_tables_are_preserved_and_clear_leaves_nothing(guard: NftFir
     held = without_counters(rules(lab.one.space))
     assert held.startswith(before)
     assert "swarmpy_guard" in held.removeprefix(before)
-    forge(lab.stranger, ONE[0], frame(b"forged", VNI + 4))
+    forge(lab.outsider, ONE[0], frame(b"forged", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"last") == [], "the admin's accept does not overrule it"
     await guard.clear()
     await guard.clear()
@@ -390,5 +390,5 @@ async def test_1000_members_apply_within_a_second(guard: NftFirewall, lab: Lab) 
     crowd = tuple(f"10.98.{number >> 8}.{number & 255}" for number in range(1000))
     mark = await guard.apply(replace(BOTH, peers=(*crowd, *TWO)))
     assert await guard.observe() == mark
-    forge(lab.stranger, ONE[0], frame(b"forged", VNI + 4))
+    forge(lab.outsider, ONE[0], frame(b"forged", VNI + 4))
     assert lab.ears["one"].heard(0, lab.two, b"last") == []

@@ -68,7 +68,7 @@ class Real:
         self.lab = Lab()
         self.lab.bridge("under")
         self.spaces = {}
-        for name, address in (("node", NODE), ("member", MEMBER), ("stranger", NON_MEMBER)):
+        for name, address in (("node", NODE), ("member", MEMBER), ("outsider", NON_MEMBER)):
             space = self.spaces[address] = self.lab.space(name)
             self.lab.plug(space, "eth0", "under", f"{address}/24")
         self.ears = {
@@ -176,7 +176,7 @@ def test_fingerprints(site: Site) -> None:
         assert await guard.observe() == ""
         mark = await guard.apply(TABLE)
         assert mark == await guard.observe() == await guard.apply(TABLE) != ""
-        assert await site.guard().observe() == mark, "an agent that starts anew knows its own"
+        assert await site.guard().observe() == mark, "a restarted agent recognizes its rules"
         other = await guard.apply(replace(TABLE, peers=()))
         assert other == await guard.observe() != mark
         assert await guard.apply(TABLE) == mark

@@ -564,7 +564,7 @@ def test_crash_during_repair(site: Site) -> None:
     site.run(scenario())
 
 
-@pytest.mark.parametrize("first", [False, True], ids=["anew", "first"])
+@pytest.mark.parametrize("first", [False, True], ids=["again", "first"])
 def test_crash_during_add_veth(site: Site, first: bool) -> None:
     async def scenario() -> None:
         node = site.nodes[0]

@@ -54,9 +54,9 @@ class Leader:
 
     def plan(self) -> Plan:
         decided = self.planner.plan(self.now, self.draft)
-        anew = reconcile.plan(self.now, self.draft, self.most)
-        assert decided.changes == anew.changes
-        assert decided.wake_at == anew.wake_at
+        from_scratch = reconcile.plan(self.now, self.draft, self.most)
+        assert decided.changes == from_scratch.changes
+        assert decided.wake_at == from_scratch.wake_at
         return decided
 
     def commit(self, planned: Iterable[Change]) -> None:

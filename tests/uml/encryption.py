@@ -190,7 +190,7 @@ async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: T
     """Send unauthorized packets to the first node, and record which ones reach its echo server."""
     echo.heard.clear()
     before = statistics(one.space)
-    run_in_netns(unauthenticated, send, one.address, ENCRYPTED_PORT, frame(one, b"stranger"))
+    run_in_netns(unauthenticated, send, one.address, ENCRYPTED_PORT, frame(one, b"outsider"))
     run_in_netns(unauthenticated, send, one.address, ENCRYPTED_PORT, frame(one, b"posing"), two.address)
     run_in_netns(unauthenticated, send, one.address, PLAIN_PORT, frame(one, b"other port"))
     spi = bytes.fromhex(shell(one.space, f"ip xfrm state list dst {one.address}").split("spi 0x")[1][:8])
@@ -228,7 +228,7 @@ async def attacks(one: Node, two: Node, unauthenticated: str, echo: Echo, tap: T
     found["without policies"] = echoes_back(one, ENCRYPTED_VNI, CANARY, 0.3)
     found["without policies, on the wire"] = tap.take()["canaries"]
     await one.cipher.apply(one.table(1, 2, 3, sending=2))
-    found["mended"] = echoes_back(one, ENCRYPTED_VNI)
+    found["repaired"] = echoes_back(one, ENCRYPTED_VNI)
     shell(one.space, goes.format("D"))
     return found
 
@@ -255,14 +255,14 @@ async def drift(one: Node, two: Node, tap: Tap) -> dict[str, Any]:
         await asyncio.to_thread(echoes_back, one, ENCRYPTED_VNI, CANARY, 0.2)
         transport = tap.take()
         repaired = await one.cipher.apply(table) == mark == await one.cipher.observe()
-        found[name] = {"said": said, "seen": seen, "wire": transport, "mended": repaired,
+        found[name] = {"said": said, "seen": seen, "wire": transport, "repaired": repaired,
                        "answers": await asyncio.to_thread(echoes_back, one, ENCRYPTED_VNI)}  # fmt: skip
     return found
 
 
 async def run_scenario(lab: Lab, found: dict[str, Any]) -> None:
     one, two = (Node(lab, number) for number in range(2))
-    unauthenticated = lab.space("stranger")
+    unauthenticated = lab.space("outsider")
     lab.plug(unauthenticated, "eth0", "under", f"{NON_MEMBER}/24")
     tap = Tap(lab.hub, port_of(lab, 0), CANARY)
     nodes = (one, two)

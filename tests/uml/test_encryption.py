@@ -70,8 +70,8 @@ def test_non_member_packets_are_dropped(seen: dict[str, Any]) -> None:
     attacks = seen["attacks"]
     assert attacks["heard"] == []
     refused = attacks["refused"]
-    assert refused["XfrmInPolBlock"] == 1, "the stranger by his own address"
-    assert refused["XfrmInTmplMismatch"] == 1, "the stranger by a member's address"
+    assert refused["XfrmInPolBlock"] == 1, "an outsider with its own address"
+    assert refused["XfrmInTmplMismatch"] == 1, "an outsider with a member's address"
     assert refused["XfrmInStateProtoError"] == 2, "ESP with a key of his own"
 
 
@@ -92,7 +92,7 @@ def test_firewall_ipsec_policy_matches(seen: dict[str, Any]) -> None:
     assert attacks["to be encrypted is known as such"]
     assert not attacks["without policies"]
     assert attacks["without policies, on the wire"] == 0
-    assert attacks["mended"]
+    assert attacks["repaired"]
 
 
 def test_key_rotation_loses_no_packets(seen: dict[str, Any]) -> None:
@@ -133,7 +133,7 @@ def test_recovers_from_crash_at_any_step(seen: dict[str, Any]) -> None:
 def test_drift_is_detected_and_repaired(seen: dict[str, Any]) -> None:
     for how, what in seen["meddling"].items():
         assert what["said"] == "", how
-        assert (what["seen"], what["mended"], what["answers"]) == (True, True, True), how
+        assert (what["seen"], what["repaired"], what["answers"]) == (True, True, True), how
         if how != "policies flushed":  # the firewall covers that case
             assert what["wire"]["canaries"] == 0, how
 

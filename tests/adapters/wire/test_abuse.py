@@ -204,7 +204,7 @@ def frame(data: bytes, head: int = 0x82, length: int | None = None) -> bytes:
 HELLO_FRAME = frame(codec.pack([codec.HELLO, {}, 1000]))
 FRAMES = {
     "no hello": frame(codec.pack([codec.DATA, {}])),
-    "hello of a stranger": frame(codec.pack([codec.HELLO, {"node_id": "m9"}, 1000])),
+    "hello of a outsider": frame(codec.pack([codec.HELLO, {"node_id": "m9"}, 1000])),
     "hello with a huge window": frame(codec.pack([codec.HELLO, {}, 2**40])),
     "text": frame(b"hello", 0x81),
     "no UTF-8": frame(b"\xff\xfe", 0x81),

@@ -172,7 +172,7 @@ def test_containers_are_adopted_by_label_without_journal(
         assert rig.running() == {"t1"}
         assert len(rig.dockerd.starts) == starts
         (again,) = journal.load(SimDisk(rig.disk_state)).tasks
-        assert (again.assigned.id, again.status.state) == ("t1", TaskState.RUNNING), "it is written anew"
+        assert (again.assigned.id, again.status.state) == ("t1", TaskState.RUNNING), "it is written again"
 
     rig.run(scenario)
     assert ("cannot read task journal" in caplog.text) == (damage != "lost")

@@ -277,7 +277,7 @@ def test_local_ports_and_snat():
     assert local.ports[0].backends == ("10.0.0.2",)
     snat = local_tables.desired_mesh(mesh(here, there, source="snat"), ME)
     assert (snat.ports[0].backends, snat.ports[0].snat) == (("10.0.0.2", "10.0.0.3"), True)
-    assert local_tables.desired_mesh(mesh(here, there), "stranger") is None
+    assert local_tables.desired_mesh(mesh(here, there), "outsider") is None
 
 
 def dual_stack(found: NetworkTable, *without: str) -> NetworkTable:
