@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from http.client import HTTPException, HTTPResponse
@@ -75,6 +76,19 @@ class Client:
         connection = getattr(self, "_connection", None)
         if connection is not None:
             connection.close()
+
+    def open_socket(self) -> socket.socket:
+        """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
+        connection = UnixHTTPConnection(socket_path(self.host), self._timeout, "swarmpy")
+        try:
+            connection.connect()
+        except (FileNotFoundError, ConnectionRefusedError):
+            raise DaemonUnreachableError(self.host) from None
+        except OSError as error:
+            raise CommandError(f"cannot connect to the swarmpy daemon at {self.host}: {error}") from None
+        sock: socket.socket = connection.sock
+        sock.settimeout(None)
+        return sock
 
     def ping(self) -> None:
         """Check that the daemon responds. Raises DaemonUnreachableError, or CommandError if the socket does
