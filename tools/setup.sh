@@ -3,8 +3,8 @@
 # locked dependencies, and swarmpy itself (editable). Running it again when all is there takes no time.
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
-# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis and
-# Traefik, and with `vagrant` libvirt and QEMU.
+# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
+# Traefik, Chromium, Prometheus and OpenSSH, and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -118,6 +118,8 @@ apt_install() {
             docker.io) as_root systemctl disable --quiet docker.service docker.socket || true ;;
             docker-registry) as_root systemctl disable --quiet docker-registry.service || true ;;
             etcd-server) as_root systemctl disable --quiet etcd.service || true ;;
+            prometheus) as_root systemctl disable --quiet prometheus.service || true ;;
+            openssh-server) as_root systemctl disable --quiet ssh.service ssh.socket || true ;;
             nginx-light) as_root systemctl disable --quiet nginx.service || true ;;
             esac
         done
@@ -129,6 +131,10 @@ missing_for_test() {
     missing_packages
     has shellcheck || echo shellcheck
     has redis-check-rdb || echo redis-tools # it is the server under another name, without a service
+    has chromium || printf '%s\n' chromium fonts-inter
+    has promtool || printf '%s\n' prometheus promtool # one package in Debian 12, two in later releases
+    has ssh || echo openssh-client
+    has sshd || echo openssh-server
     has vagrant || printf '%s\n' vagrant vagrant-libvirt
 }
 

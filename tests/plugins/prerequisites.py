@@ -97,6 +97,9 @@ CHECKS: dict[str, Callable[[], str]] = {
     "vagrant": _vagrant,
     "traefik": _traefik,
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
+    "browser": lambda: missing_programs(chromium="chromium"),
+    "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
+    "ssh": lambda: _root() or missing_programs(ssh="openssh-client", sshd="openssh-server"),
 }
 """By marker: returns what is missing, or "" if such tests can run."""
 
