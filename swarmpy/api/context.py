@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from aiohttp import web
 
+from swarmpy.api.audit import skip_default_line
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.model.commands import AnyCommand, Result
@@ -80,6 +81,7 @@ class ApiContext:
         control = self.control()
         if needed := features.used_by_command(command):  # an older leader could not name the nodes to upgrade
             features.require(await control.read_state(), needed)
+        skip_default_line()  # the leader logs the change
         return await shielded(control.submit(command))
 
     async def engine_prefix(self, request: web.Request) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from swarmpy.api.audit import with_audit
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
 from swarmpy.api.proxy.containers import ContainerProxy
@@ -168,7 +169,8 @@ class ApiServer:
         routes = [route for handler in handlers for route in handler.routes()]
         routes += EventsApi(self._context, self._events).routes()
         return [
-            (method, path, with_version_check(self._context, handler)) for method, path, handler in routes
+            (method, path, with_version_check(context, with_audit(context.local, path, handler)))
+            for method, path, handler in routes
         ]
 
 

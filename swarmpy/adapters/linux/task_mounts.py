@@ -17,7 +17,7 @@ from collections.abc import Callable, Set
 from contextlib import suppress
 from pathlib import Path
 
-from swarmpy.plan.agent.tasks.api_socket import CLUSTER, READ_ONLY
+from swarmpy.plan.agent.tasks.api_socket import CLUSTER, LISTENER_NAME, READ_ONLY
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, TaskFile
 
 logger = logging.getLogger(__name__)
@@ -150,7 +150,7 @@ def _bind(listener: socket.socket, path: Path, owner_stat: os.stat_result | None
     The socket is bound under a temporary name and renamed: an event loop may unlink its server's path on
     close, and the next daemon needs the file as a mount point.
     """
-    temporary = path.with_name("new")
+    temporary = path.with_name(LISTENER_NAME)
     temporary.unlink(missing_ok=True)
     listener.bind(str(temporary))
     if owner_stat is not None:
