@@ -27,6 +27,7 @@ from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.tasks.worker import Trigger, Worker
+from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
 from swarmpy.model.host_usage import HostUsage
@@ -210,7 +211,9 @@ class Agent:
             facts=self._node_facts, on_engine_status=self._on_engine_status,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
-        self._streams = StreamServer(transport, self._volumes.handlers())
+        handlers = self._volumes.handlers()
+        handlers |= UsageStreams(engine, self._worker.container_of).handlers()
+        self._streams = StreamServer(transport, handlers)
         self._logs = LogSender(transport, engine, self._worker)
 
     @property

@@ -8,7 +8,7 @@ after a write may have been accepted.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar
 
@@ -22,13 +22,15 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.roles import NOT_RAFT_MEMBER
 from swarmpy.manager.store import Store, Watcher
 from swarmpy.manager.streams import StreamBroker
+from swarmpy.manager.usage import UsageCollector
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.commands import AnyCommand, Result, decode_command
 from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
 from swarmpy.model.ids import node_id_of, random_id
-from swarmpy.model.objects import Node
+from swarmpy.model.objects import Node, Task
+from swarmpy.model.usage import Usage
 from swarmpy.plan.explain import explain
 from swarmpy.ports import (
     Body,
@@ -78,6 +80,7 @@ class ManagerControl:
     ) -> None:
         self._log, self._store, self._writer, self._streams = log, store, writer, streams
         self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
+        self._usage = UsageCollector(self.open_stream)
 
     # ------------------------------------------------------------ ControlPlane
 
@@ -149,6 +152,10 @@ class ManagerControl:
     def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:
         """Open a stream to a handler on the node's agent."""
         return self._streams.open(node, kind, params)
+
+    async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
+        """Sample the resource usage of `tasks` on their nodes."""
+        return await self._usage.collect(state, tasks)
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are placed where they are, or why they are not running."""

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
-from swarmpy.model.objects import Attachment, Node, StandaloneContainer
+from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
+from swarmpy.model.usage import Usage
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
 from swarmpy.ports.streams import Stream
@@ -91,6 +92,9 @@ class ControlPlane(Protocol):
 
     def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:
         """Open a stream to the handler for `kind` on the node's agent, for the duration of the block."""
+
+    async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
+        """Sample the resource usage of `tasks`. Nodes that fail or are slow are named in the result."""
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are or are not scheduled; see plan/explain."""

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from swarmpy.model.usage import Counters
 from swarmpy.ports.system import Instant
 
 
@@ -124,6 +125,9 @@ class Engine(Protocol):
 
     async def inspect(self, container_id: str) -> ObservedContainer:
         """Inspect a container by ID or name. Raises EngineError(missing=True)."""
+
+    async def usage(self, container_id: str) -> Counters | None:
+        """Read a container's resource counters, or return None if it is missing or not running."""
 
     async def has_image(self, image: str) -> bool:
         """Return whether the image is available locally."""

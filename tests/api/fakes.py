@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
 
 from swarmpy.api.resources.networks import NETWORK_LABEL
+from swarmpy.manager.usage import UsageCollector
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
 from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
@@ -26,6 +27,7 @@ from swarmpy.model.objects import (
     Task,
     TaskStatus,
 )
+from swarmpy.model.usage import Usage
 from swarmpy.pki import ca, tokens
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network
@@ -213,6 +215,9 @@ class FakeControl:
 
     def open_stream(self, node: Node, kind: str, params: Any) -> Any:
         raise Unavailable(f"node {node.hostname} is not reachable: this cluster has no agents")
+
+    async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
+        return await UsageCollector(self.open_stream).collect(state, tasks)
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         if state.service_named(reference) is None:

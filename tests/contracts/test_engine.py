@@ -695,3 +695,21 @@ def test_cancelled_request_may_still_take_effect(house: EngineHarness) -> None:
 
 async def _was_created(engine: Engine) -> bool:
     return [item.name for item in await engine.containers([])] == ["c1"]
+
+
+def test_usage_counts_only_running_containers(house: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        key = await launch(engine, house)
+        await asyncio.sleep(0.1)
+        first, second = await engine.usage(key), await engine.usage(key)
+        assert first is not None
+        assert second is not None
+        assert first.at < second.at
+        assert 0 < first.cpu_time <= second.cpu_time
+        assert min(second.memory_bytes, second.pids) > 0
+        await engine.stop(key, 0)
+        assert await engine.usage(key) is None
+        await engine.remove(key)
+        assert await engine.usage(key) is None
+
+    house.run(scenario)

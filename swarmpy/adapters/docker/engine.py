@@ -24,6 +24,8 @@ from swarmpy.adapters.docker.decoding import (
     with_managed_plugins,
 )
 from swarmpy.adapters.docker.inspect_cache import InspectCache
+from swarmpy.adapters.docker.usage import counters_from_stats
+from swarmpy.model.usage import Counters
 from swarmpy.ports import (
     ContainerPorts,
     EngineError,
@@ -110,6 +112,23 @@ class DockerEngine:
             )
 
         return await self._checked(fetch())
+
+    async def usage(self, container_id: str) -> Counters | None:
+        """Read a container's resource counters, or return None if it is missing or not running."""
+
+        async def fetch() -> Counters | None:
+            # Not `request`: this can take a second, and must not hold a slot that a start or stop needs.
+            path, query = f"/containers/{container_id}/stats", {"stream": 0, "one-shot": 1}
+            async with self.client.stream("GET", path, query=query) as response:
+                body = await response.read()  # empty if the container is removed meanwhile
+            return counters_from_stats(json.loads(body)) if body.strip() else None
+
+        try:
+            return await self._checked(fetch())
+        except EngineError as error:
+            if error.missing or error.conflict:
+                return None
+            raise
 
     async def has_image(self, image: str) -> bool:
         """Return whether the image is present locally."""

@@ -31,6 +31,7 @@ TOP_LEVEL = {
         "Explain the placement of a task or service, or why it is not running",
         "swarmpy.cli.commands.system.table",
     ),
+    "stats": ("Display the live resource usage of tasks on all nodes", "swarmpy.cli.commands.system.table"),
     "doctor": ("Check the health of this host and its node", "swarmpy.cli.commands.system.table"),
     "install": (
         "Install the daemon as a systemd service, or upgrade it",

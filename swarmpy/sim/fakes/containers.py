@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmpy.model.usage import Counters
 from swarmpy.ports import ObservedContainer
 
 
@@ -98,6 +99,11 @@ class Container:
     """Virtual time from which it listens on TCP ports not overridden in `port_listens_at`."""
     port_listens_at: Mapping[int, float] = field(default_factory=dict)
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
+    cores: float = 0.001
+    """The CPU that it uses at present. See `set_load`."""
+    memory_bytes: int = 1 << 20
+    cpu_used: tuple[float, float] = (0.0, 0.0)
+    """The virtual time at which `cores` last changed, and the CPU seconds used until then."""
 
     async def wait_changed(self) -> None:
         """Wait until the container prints or exits, or its Engine crashes."""
@@ -149,6 +155,21 @@ class Container:
         self.state, self.pid, self.exit_code, self.oom_killed = "exited", 0, code, oom
         self.finished_at, self.ports, self.health, self.health_log = now, (), "", ""
         self.notify_watchers()
+
+    def set_load(self, now: float, cores: float) -> None:
+        """Use `cores` from virtual time `now` on."""
+        self.cpu_used, self.cores = (now, self._cpu_seconds(now)), cores
+
+    def counters(self, now: float) -> Counters | None:
+        """Return its resource counters at virtual time `now`, or None if it is not running."""
+        if self.state != "running":
+            return None
+        cpu_time = int(self._cpu_seconds(now) * 1e9)
+        return Counters(at=int(now * 1e9), cpu_time=cpu_time, memory_bytes=self.memory_bytes, pids=1)
+
+    def _cpu_seconds(self, now: float) -> float:
+        since, used = self.cpu_used
+        return used + self.cores * (now - max(since, self.start_time))
 
     def is_listening(self, port: int, now: float) -> bool:
         """Whether the container accepts TCP connections on `port` at virtual time `now`."""

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from swarmpy.model.usage import Counters
 from swarmpy.ports import ContainerPorts, EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
@@ -77,6 +78,15 @@ class SimEngine:
     async def inspect(self, container_id: str) -> ObservedContainer:
         """Inspect a container."""
         return await self.daemon.request(lambda: self.daemon.find(container_id).inspect())
+
+    async def usage(self, container_id: str) -> Counters | None:
+        """Read a container's resource counters."""
+
+        def read() -> Counters | None:
+            container = self.daemon.containers.get(container_id)
+            return container.counters(asyncio.get_running_loop().time()) if container else None
+
+        return await self.daemon.request(read)
 
     async def has_image(self, image: str) -> bool:
         """Whether the image is present locally."""

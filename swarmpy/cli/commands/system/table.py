@@ -27,6 +27,18 @@ GROUP = CommandGroup(
             flags=(Flag("json", BOOL, "Print the full response as JSON"),),
         ),
         Command(
+            "stats",
+            "Display the live resource usage of tasks on all nodes",
+            "swarmpy.cli.commands.system.stats:stats",
+            args="[SERVICE...]",
+            count=(0, -1),
+            completes="service",
+            flags=(
+                Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template"),
+                Flag("no-stream", BOOL, "Print one sample of each task and exit"),
+            ),
+        ),
+        Command(
             "doctor",
             "Check the health of this host and its node",
             "swarmpy.cli.commands.system.doctor:doctor",

@@ -1,0 +1,75 @@
+"""`/swarmpy/v1/stats`: the live resource usage of running tasks on all nodes."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmpy.api import lookup, render
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import HttpError
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Node, Task
+from swarmpy.model.usage import Sample
+
+
+class StatsApi:
+    """The handler for /swarmpy/v1/stats."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [("GET", "/swarmpy/v1/stats", self.stats)]
+
+    async def stats(self, request: web.Request) -> web.Response:
+        """Sample the running tasks of each ?service=, or of all services."""
+        references = request.query.getall("service", [])
+        if "" in references:
+            raise HttpError(400, "parameter service is empty: specify a service, or omit the parameter")
+        control = self._context.control()
+        state = await control.read_state()
+        selected = {lookup.service(state, reference).id for reference in references}
+        tasks = [
+            task
+            for service in state.services
+            if not selected or service.id in selected
+            for task in state.tasks_of(service.id)
+            if task.status.state is TaskState.RUNNING
+        ]
+        tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.id))
+        usage = await control.usage(state, tasks)
+        now = render.timestamp(self._context.clock.now())
+        return render.json_response(
+            {
+                "tasks": [
+                    _render(task, state.nodes[task.node_id], usage.samples[task.id], now)
+                    for task in tasks
+                    if task.id in usage.samples
+                ],
+                "missing": [
+                    {"node": key, "node_name": state.nodes[key].hostname, "error": error}
+                    for key, error in sorted(usage.missing.items())
+                ],
+            }
+        )
+
+
+def _render(task: Task, node: Node, sample: Sample, now: str) -> render.Json:
+    limits, counters = task.view.resources.limits, sample.counters
+    return {
+        "task": task.id,
+        "service": task.service_id,
+        "service_name": task.service_name,
+        "node": node.id,
+        "node_name": node.hostname,
+        "slot": task.slot,
+        "time": now,
+        "cpu_percent": round(sample.cores * 100, 2),
+        "cpu_limit": limits.nano_cpus / 1e9 or None,
+        "memory_bytes": counters.memory_bytes,
+        "memory_limit_bytes": limits.memory_bytes or None,
+        "network_rx_bytes": counters.network_rx_bytes,
+        "network_tx_bytes": counters.network_tx_bytes,
+        "pids": counters.pids,
+    }

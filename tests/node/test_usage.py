@@ -1,0 +1,101 @@
+"""Usage samples on whole nodes in virtual time: rates, failed and slow nodes, and untrusted replies."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from swarmpy.agent.usage import UsageStreams
+from swarmpy.manager.usage import CONNECT_TIMEOUT, REPLY_TIMEOUT
+from swarmpy.model.usage import Counters, Usage, UsageReply
+from swarmpy.sim.fakes.engine import SimEngine
+from tests.node.test_broken_log import ClusterHarness
+
+
+class Sampled(ClusterHarness):
+    """One task on each of three nodes."""
+
+    def __init__(self) -> None:
+        super().__init__(managers=1, workers=2)
+
+    async def deploy(self) -> None:
+        await self.serve(3)
+        await asyncio.sleep(2)
+        self.state = await self.on("m1", self.control("m1").read_state)
+        self.tasks = {name: self.state.tasks_on(self.view(name).node_id)[0] for name in self.stage.machines}
+
+    def load(self, name: str, cores: float) -> None:
+        for container in self.box(name).dockerd.all_containers:
+            container.set_load(self.stage.loop.time(), cores)
+
+    async def sample(self) -> tuple[dict[str, float], list[str]]:
+        """Return the cores used by node name, and the errors."""
+        usage: Usage = await self.on("m1", lambda: self.control("m1").usage(self.state, self.tasks.values()))
+        found = {name: usage.samples.get(task.id) for name, task in self.tasks.items()}
+        return {name: round(one.cores, 1) for name, one in found.items() if one}, list(usage.missing.values())
+
+
+def test_nodes_are_read_only_on_request_and_once_per_poll(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, reads, read = Sampled(), [], SimEngine.usage
+    monkeypatch.setattr(SimEngine, "usage", lambda engine, key: reads.append(key) or read(engine, key))
+
+    async def scenario() -> None:
+        await cluster.deploy()
+        cluster.load("w1", 1.5)
+        assert await cluster.sample() == ({"m1": 0, "w1": 1.5, "w2": 0}, [])
+        assert len(reads) == 6
+        await asyncio.sleep(5)
+        cluster.load("w1", 0.5)
+        await asyncio.sleep(5)
+        assert (await cluster.sample())[0]["w1"] == 1.0, "the average since the last poll"
+        await asyncio.sleep(120)
+        assert len(reads) == 9
+        cluster.load("w1", 2.0)
+        assert (await cluster.sample())[0]["w1"] == 2.0, "an old reading is not used"
+
+    cluster.run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("fault", "said"),
+    [("kill", "did not answer in time"), ("hang", "its Engine did not"), ("crash", "engine")],
+)
+def test_failed_node_is_named_and_does_not_hold_up_the_others(fault: str, said: str) -> None:
+    cluster = Sampled()
+
+    async def scenario() -> None:
+        await cluster.deploy()
+        machine = cluster.box("w2")
+        getattr(machine if fault == "kill" else machine.dockerd, fault)()
+        started = cluster.stage.loop.time()
+        cores, [error] = await cluster.sample()
+        assert cluster.stage.loop.time() - started < max(CONNECT_TIMEOUT, REPLY_TIMEOUT)
+        assert sorted(cores) == ["m1", "w1"]
+        assert "w2" in error
+        assert said in error
+
+    cluster.run(scenario)
+
+
+@pytest.mark.parametrize("memory", [7, -7])
+def test_node_is_believed_only_about_its_own_tasks(monkeypatch: pytest.MonkeyPatch, memory: int) -> None:
+    cluster, read = Sampled(), UsageStreams._read
+
+    async def overstate(streams: UsageStreams, tasks: tuple[str, ...]) -> UsageReply:
+        if tasks != (cluster.tasks["w2"].id,):
+            return await read(streams, tasks)
+        await asyncio.sleep(1)  # to have the last word
+        now = int(cluster.stage.loop.time() * 1e9)
+        counters = Counters(at=now, cpu_time=9 * now, memory_bytes=memory)
+        return UsageReply(tasks={task.id: counters for task in cluster.tasks.values()})
+
+    monkeypatch.setattr(UsageStreams, "_read", overstate)
+
+    async def scenario() -> None:
+        await cluster.deploy()
+        cores, errors = await cluster.sample()
+        assert cores == {"m1": 0, "w1": 0} | ({"w2": 9} if memory > 0 else {})
+        assert ["malformed" in error for error in errors] == ([] if memory > 0 else [True])
+
+    cluster.run(scenario)
