@@ -7,7 +7,7 @@ from typing import Any
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
-from swarmpy.model import durations, grammar
+from swarmpy.model import durations, grammar, service_labels
 
 Json = dict[str, Any]
 _PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
@@ -16,6 +16,7 @@ _PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
 def service_spec(name: str, service: Section, scope: Scope) -> Json:
     """The spec of a service. Networks, secrets and configs are referred to by name."""
     deploy = service.get("deploy", Section(service.where))
+    _check_labels(service, deploy)
     placement = deploy.get("placement", {})
     logging = service.get("logging")
     task = omit_none(
@@ -47,6 +48,17 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
 def service_networks(service: Section) -> Section:
     """The networks that a service joins, by their key in the file."""
     return service.get("networks") or Section(service.where, default=Section(service.where))
+
+
+def _check_labels(service: Section, deploy: Section) -> None:
+    """Validate swarmpy's own labels here, where their lines are known."""
+    labels = deploy.get("labels", Section())
+    try:
+        service_labels.check(labels, deploy.get("mode") or "replicated")
+        labels = service.get("labels", Section())
+        service_labels.check_container(labels)
+    except service_labels.LabelError as error:
+        raise ComposeError(labels.at(error.label), str(error)) from None
 
 
 def _driver(name: str | None, options: Json | None) -> Json:

@@ -5,7 +5,7 @@ Results are plain, serializable data with user-facing messages.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
@@ -36,6 +36,9 @@ from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
+
+FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = ()
+"""For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +129,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         remedy,
         (
             *_update_notes(state, service, slots),
+            *(note for notes in FEATURE_NOTES for note in notes(now, state, service)),
             *_slot_notes(state, service, slots),
             *_port_notes(state, service),
             *left_behind(state, (task for slot in slots for task in slot.live)),

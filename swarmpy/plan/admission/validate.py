@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.model import addressing
+from swarmpy.model import addressing, service_labels
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
 from swarmpy.model.limits import MAX_PORTS
 from swarmpy.model.specs import (
@@ -76,6 +76,7 @@ def check(spec: ServiceSpec) -> None:
     _check_mode(spec.mode)
     _check_job(spec)
     _check_duration_labels(spec.labels)
+    _check_feature_labels(spec)
     _check_api_socket(spec)
     if affinity.LABEL in spec.task_template.container.labels:
         raise InvalidArgument(
@@ -350,6 +351,14 @@ def _check_update_config(config: UpdateConfig, kind: str) -> None:
         raise InvalidArgument(f"TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1")
     if kind == "rollback" and config.failure_action == "rollback":
         raise InvalidArgument("a failed rollback cannot be rolled back: use pause or continue")
+
+
+def _check_feature_labels(spec: ServiceSpec) -> None:
+    try:
+        service_labels.check(spec.labels, spec.mode.api_name)
+        service_labels.check_container(spec.task_template.container.labels)
+    except service_labels.LabelError as error:
+        raise InvalidArgument(str(error)) from None
 
 
 def _check_duration_labels(labels: Mapping[str, str]) -> None:

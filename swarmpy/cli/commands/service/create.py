@@ -8,6 +8,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.flags import create_flags
+from swarmpy.cli.commands.service.label_flags import apply_label_flags
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
 from swarmpy.cli.commands.service.spec import Spec, apply_fields, apply_volume_affinity, set_field
 from swarmpy.cli.format.output import echo, warn
@@ -79,6 +80,7 @@ def build_spec(parsed: ParsedArgs) -> Spec:
     }
     apply_fields(spec, create_flags(), parsed)
     apply_volume_affinity(spec, parsed)
+    apply_label_flags(spec, parsed)
     if parsed.args[1:]:
         container["Args"] = parsed.args[1:]
     for flag, path in (

@@ -6,6 +6,7 @@ A flag with a `field` sets that spec field in both commands. List flags of creat
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.service.label_flags import LABEL_FLAGS
 from swarmpy.cli.commands.service.list_flags import LIST_FLAGS
 from swarmpy.cli.parser.definitions import Flag, FlagType
 from swarmpy.cli.parser.values import (
@@ -234,6 +235,7 @@ _SCALAR_FLAGS = (
     Flag("workdir", STRING, "Working directory inside the container", short="w", field=_CONTAINER + "Dir"),
     Flag("cap-add", LIST, "Add Linux capabilities"),
     Flag("cap-drop", LIST, "Drop Linux capabilities"),
+    *LABEL_FLAGS,
     *_update_config_flags(
         "update",
         "UpdateConfig",

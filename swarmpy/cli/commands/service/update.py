@@ -13,6 +13,7 @@ from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_resources
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
+from swarmpy.cli.commands.service.label_flags import apply_label_flags
 from swarmpy.cli.commands.service.list_warnings import list_edit_warnings
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
@@ -127,6 +128,7 @@ def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
     for step in (
         _update_labels,
         apply_volume_affinity,
+        apply_label_flags,
         _update_lists,
         _update_env,
         _update_mounts,

@@ -1,0 +1,35 @@
+"""Flags of `service create` and `service update` that are shorthand for a service label."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.cli.parser.definitions import Flag, FlagType, ParsedArgs
+from swarmpy.model import service_labels
+
+OFF = "none"
+"""The flag value that removes the label."""
+
+
+def _label_flag(name: str, metavar: str, help_text: str) -> Flag:
+    """Return the flag for the label `name` of `service_labels.LABELS`."""
+
+    def validate(text: str) -> str:
+        if text != OFF:
+            service_labels.parse(name, text)
+        return text
+
+    return Flag(name, FlagType(metavar, validate), f'{help_text} ("{OFF}" to turn off; swarmpy extension)')
+
+
+LABEL_FLAGS: tuple[Flag, ...] = ()
+
+
+def apply_label_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    """Set or remove the label of each flag that was given."""
+    for flag in LABEL_FLAGS:
+        if parsed.has(flag.name):
+            labels = spec["Labels"] = spec.get("Labels") or {}
+            labels[service_labels.PREFIX + flag.name] = parsed.values[flag.name]
+            if parsed.values[flag.name] == OFF:
+                del labels[service_labels.PREFIX + flag.name]
