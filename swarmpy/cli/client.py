@@ -1,4 +1,4 @@
-"""HTTP client for the daemon's unix socket: sequential requests on one connection, and streaming."""
+"""HTTP client for the daemon, on this machine or over ssh: sequential requests, and streaming."""
 
 from __future__ import annotations
 
@@ -35,15 +35,21 @@ class ApiError(CommandError):
 class DaemonUnreachableError(CommandError):
     """No daemon is listening at the address."""
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, message: str = "") -> None:
         super().__init__(
-            f"Cannot connect to the swarmpy daemon at {host}. Is it running? Start it with {START_HINT}."
+            message
+            or f"Cannot connect to the swarmpy daemon at {host}. Is it running? Start it with {START_HINT}."
         )
 
 
 def resolve_host(flag: str) -> str:
     """Return the daemon address from `flag`, SWARMPY_HOST or the default, in that order."""
     return flag or os.environ.get("SWARMPY_HOST", "") or DEFAULT_HOST
+
+
+def is_remote(host: str) -> bool:
+    """Return whether the -H value `host`, or else SWARMPY_HOST, names a daemon that is reached over ssh."""
+    return resolve_host(host).startswith("ssh://")
 
 
 def socket_path(host: str) -> str:
@@ -53,10 +59,18 @@ def socket_path(host: str) -> str:
         return host
     if scheme != "unix" or not path:
         raise CommandError(
-            f'invalid daemon address "{host}": this version of swarmpy supports only unix sockets; '
-            "use unix:///path/to/swarmpy.sock"
+            f'invalid daemon address "{host}": swarmpy supports only unix sockets, here or through ssh; '
+            "use unix:///path/to/swarmpy.sock or ssh://[USER@]HOST[:PORT]"
         )
     return path
+
+
+def _new_connection(host: str, timeout: float) -> UnixHTTPConnection:
+    if is_remote(host):
+        from swarmpy.cli.ssh.tunnel import SshHTTPConnection
+
+        return SshHTTPConnection(host, timeout)
+    return UnixHTTPConnection(socket_path(host), timeout, "swarmpy")
 
 
 class Client:
@@ -65,7 +79,7 @@ class Client:
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
         self.host = resolve_host(host)
         self._timeout = timeout or REQUEST_TIMEOUT
-        self._connection = UnixHTTPConnection(socket_path(self.host), self._timeout, "swarmpy")
+        self._connection = _new_connection(self.host, self._timeout)
 
     def close(self) -> None:
         """Close the connection."""
@@ -79,7 +93,7 @@ class Client:
 
     def open_socket(self) -> socket.socket:
         """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
-        connection = UnixHTTPConnection(socket_path(self.host), self._timeout, "swarmpy")
+        connection = _new_connection(self.host, self._timeout)
         try:
             connection.connect()
         except (FileNotFoundError, ConnectionRefusedError):

@@ -209,7 +209,7 @@ def test_no_daemon(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_only_unix_sockets(swarmpy: Run) -> None:
-    for host in ("tcp://10.0.0.1:2376", "ssh://x", "unix://", "10.0.0.1:2375"):
+    for host in ("tcp://10.0.0.1:2376", "unix://", "10.0.0.1:2375"):
         done = swarmpy("-H", host, "node", "ls")
         assert done.code == 1
         assert "supports only unix sockets" in done.err

@@ -6,7 +6,7 @@ definitions, and object names from the daemon. If the daemon is unreachable, nam
 
 from __future__ import annotations
 
-from swarmpy.cli.client import Client
+from swarmpy.cli.client import Client, is_remote
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
@@ -108,19 +108,29 @@ def _command_candidates(command: Command, words: list[str], last: str, host: str
         return []  # an error message would garble the command line
 
 
+def _connect(host: str) -> Client:
+    client = Client(host)
+    if is_remote(host):
+        from swarmpy.cli.ssh.address import parse_address
+        from swarmpy.cli.ssh.tunnel import tunnel_to
+
+        tunnel_to(parse_address(client.host), prompts=False)  # a prompt would garble the command line
+    return client
+
+
 def _network_names(host: str) -> list[str]:
     try:
-        return sorted(str(item.get("Name", "")) for item in Client(host).get("/networks"))
+        return sorted(str(item.get("Name", "")) for item in _connect(host).get("/networks"))
     except CommandError:
         return []  # an error message would garble the command line
 
 
 def _object_names(command: Command, host: str) -> list[str]:
     if command.completes == "service":
-        names = sorted(str(item["Spec"].get("Name", "")) for item in Client(host).get("/services"))
+        names = sorted(str(item["Spec"].get("Name", "")) for item in _connect(host).get("/services"))
         return [f"{name}=" for name in names] if command.name == "scale" else names
     if command.completes == "node":
-        nodes = Client(host).get("/nodes")
+        nodes = _connect(host).get("/nodes")
         hostnames = [str((item.get("Description") or {}).get("Hostname", "")) for item in nodes]
         shared = [
             item["ID"] for item, name in zip(nodes, hostnames, strict=True) if hostnames.count(name) > 1
@@ -128,12 +138,12 @@ def _object_names(command: Command, host: str) -> list[str]:
         names = [*sorted(set(hostnames)), *sorted(shared)]
         return ["self", *names] if command.name in ("ps", "inspect") else names
     if command.completes in ("secret", "config"):
-        return [item["Spec"]["Name"] for item in Client(host).get(f"/{command.completes}s")]
+        return [item["Spec"]["Name"] for item in _connect(host).get(f"/{command.completes}s")]
     if command.completes == "stack":
-        labels = (item["Spec"].get("Labels") or {} for item in Client(host).get("/services"))
+        labels = (item["Spec"].get("Labels") or {} for item in _connect(host).get("/services"))
         return sorted({label.get("com.docker.stack.namespace", "") for label in labels} - {""})
     if command.completes == "volume":
-        return sorted({item["name"] for item in Client(host).get("/swarmpy/v1/volumes")["volumes"]})
+        return sorted({item["name"] for item in _connect(host).get("/swarmpy/v1/volumes")["volumes"]})
     if command.completes == "network":
         return _network_names(host)
     return []

@@ -41,6 +41,10 @@ TOP_LEVEL = {
     "daemon": ("Run the node daemon", "swarmpy.cli.commands.system.table"),
     "lab": ("Run a test cluster on this host", "swarmpy.cli.commands.system.table"),
     "sim": ("Run the simulator", "swarmpy.cli.commands.system.table"),
+    "ssh-relay": (
+        "Connect an ssh session to the daemon (run by -H ssh://)",
+        "swarmpy.cli.commands.system.table",
+    ),
     "completion": ("Print a shell completion script", "swarmpy.cli.commands.system.table"),
 }
 
@@ -48,7 +52,8 @@ GLOBAL_FLAGS = (
     Flag(
         "host",
         STRING,
-        "Daemon socket to connect to (default: SWARMPY_HOST or unix:///run/swarmpy/swarmpy.sock)",
+        "Daemon to connect to: unix://PATH or ssh://[USER@]HOST[:PORT][/PATH] "
+        "(default: SWARMPY_HOST or unix:///run/swarmpy/swarmpy.sock)",
         short="H",
     ),
     Flag("version", BOOL, "Print the version and quit", short="v"),

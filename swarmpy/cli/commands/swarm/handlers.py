@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from swarmpy.cli.client import Client, DaemonUnreachableError
+from swarmpy.cli.client import Client, DaemonUnreachableError, is_remote
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
@@ -36,7 +36,9 @@ def _listen_address(parsed: ParsedArgs) -> str:
 
 
 def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
-    """Return a client for the daemon, starting the daemon if it is not running."""
+    """Return a client for the daemon, starting the daemon if it is on this machine and not running."""
+    if is_remote(parsed.host):
+        return Client(parsed.host)
     if problem := kernel_problem(os.uname().release):
         warn(f"WARNING: {problem}. Overlay networks and published ports may not work on this node.")
     client = Client(parsed.host)

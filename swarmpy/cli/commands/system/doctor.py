@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import Client, DaemonUnreachableError, socket_path
+from swarmpy.cli.client import Client, DaemonUnreachableError, is_remote, resolve_host, socket_path
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, probe
@@ -22,7 +22,10 @@ ENGINE_HOST = "unix:///var/run/docker.sock"
 
 def doctor(parsed: ParsedArgs) -> int:
     """Print the findings. Exits 1 if any is an error."""
-    findings = checks.findings(_observe(parsed))
+    if is_remote(parsed.host):
+        findings = _remote_findings(resolve_host(parsed.host))
+    else:
+        findings = checks.findings(_observe(parsed))
     healthy = all(finding.status != "error" for finding in findings)
     if parsed.get_str("format") == "json":
         echo(json.dumps({"healthy": healthy, "findings": [asdict(finding) for finding in findings]}))
@@ -33,6 +36,23 @@ def doctor(parsed: ParsedArgs) -> int:
             if finding.fix:
                 echo(f"{'':23}Fix: {finding.fix}")
     return 0 if healthy else 1
+
+
+def _remote_findings(host: str) -> list[checks.Finding]:
+    """Run `swarmpy doctor` on the daemon's machine, since most checks look at the machine itself."""
+    from swarmpy.cli.ssh import address, command
+
+    machine = address.parse_address(host)
+    with command.running(machine, command.swarmpy_command(machine, "doctor", "--format", "json")) as ssh:
+        output = ssh.communicate()[0]
+    try:
+        report = json.loads(output[output.index(b'{"healthy"') :].splitlines()[0])
+        return [
+            checks.Finding(*(item[key] for key in ("check", "status", "message", "fix")))
+            for item in report["findings"]
+        ]
+    except (ValueError, KeyError, TypeError):
+        raise command.swarmpy_failure(machine, ssh.returncode) from None
 
 
 def try_get(host: str, path: str, server_name: str) -> tuple[dict[str, Any] | None, str]:

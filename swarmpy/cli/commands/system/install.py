@@ -11,6 +11,7 @@ from importlib import resources
 from pathlib import Path
 
 from swarmpy import __version__
+from swarmpy.cli.client import is_remote
 from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD_RUN_DIR
 from swarmpy.cli.commands.system.doctor import ENGINE_HOST, try_get
 from swarmpy.cli.format.output import echo, warn
@@ -99,6 +100,11 @@ def _apply_changes(action: str, changes: Sequence[Change], *, dry_run: bool) -> 
 
 def _inspect_host(parsed: ParsedArgs) -> Machine:
     """Collect the host state that the installation plan depends on. Raises InstallError."""
+    if is_remote(parsed.host):
+        raise InstallError(
+            "it acts on the machine that it runs on, but -H or SWARMPY_HOST names another one. Log in there "
+            "to run it, or unset SWARMPY_HOST to run it here"
+        )
     if os.geteuid() != 0 and not parsed.get_bool("dry-run"):
         raise InstallError("only root can change system services. Run it with sudo")
     files = probe.files(installation.FILES)

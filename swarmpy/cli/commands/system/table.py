@@ -82,6 +82,11 @@ GROUP = CommandGroup(
             raw=True,
         ),
         Command(
+            "ssh-relay",
+            "Connect an ssh session to the daemon (run by -H ssh://)",
+            "swarmpy.cli.ssh.relay:relay",
+        ),
+        Command(
             "completion",
             "Print a shell completion script",
             "swarmpy.cli.parser.completion:print_script",
