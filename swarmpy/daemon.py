@@ -27,6 +27,8 @@ from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.gc_tuning import GcTuner
+from swarmpy.adapters.images.engine import DockerImages
+from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
 from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
@@ -55,6 +57,7 @@ from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor
 from swarmpy.pki.identity import IdentityHolder
 from swarmpy.ports import Balancer, Body, NetworkPorts, RaftMember, ReplicatedLog, RpcTransport, StateMachine
+from swarmpy.ports.images import ImagePorts
 
 logger = logging.getLogger("swarmpy")
 
@@ -94,6 +97,8 @@ class SystemDependencies:
         self._log_disks = (FileDisk(state_dir), FileDisk(state_dir))
         self.engine = DockerEngine(engine_url)
         self.volumes = EngineVolumes(self.engine.client)
+        blobs = FileBlobStore(state_dir / "images")
+        self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.sockets = ProcSockets()
         overlay = KernelOverlay()
         self.network = NetworkPorts(
@@ -253,7 +258,9 @@ async def serve(
 
     deps = SystemDependencies(state_dir, engine_url, balancer, task_api)
     node = Node(deps)
-    api = ApiServer(node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir)
+    api = ApiServer(
+        node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images
+    )
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         await api.start(str(socket), group=_group_id(group))

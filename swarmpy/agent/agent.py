@@ -10,10 +10,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy import image_transfer
 from swarmpy.agent import journal
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.host_monitor import HostMonitor
+from swarmpy.agent.images import ImageStreams
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
@@ -26,6 +28,7 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
+from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
@@ -45,9 +48,11 @@ from swarmpy.ports import (
     NodeClock,
     RpcTransport,
     Sockets,
+    StreamHandler,
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.images import ImagePorts
 
 logger = logging.getLogger(__name__)
 
@@ -181,6 +186,7 @@ class Agent:
         on_cluster: OnCluster,
         on_removed: OnRemoved,
         on_duplicate: Callable[[str], None] = lambda _error: None,
+        images: ImagePorts | None = None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
@@ -205,13 +211,14 @@ class Agent:
         self._reconciler = self._network.reconciler
         self.attachments = self._network.attachments
         """The network attachments of this node's standalone containers."""
+        fetcher, image_handlers = self._image_components(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
-            facts=self._node_facts, on_engine_status=self._on_engine_status,
+            facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
-        handlers = self._volumes.handlers()
+        handlers = self._volumes.handlers() | image_handlers
         handlers |= UsageStreams(engine, self._worker.container_of).handlers()
         self._streams = StreamServer(transport, handlers)
         self._logs = LogSender(transport, engine, self._worker)
@@ -323,6 +330,14 @@ class Agent:
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components
+
+    def _image_components(
+        self, ports: ImagePorts | None, transport: RpcTransport
+    ) -> tuple[ImageFetcher | None, dict[str, StreamHandler]]:
+        if ports is None:
+            return None, {}
+        fetcher = ImageFetcher(ports, self._engine, transport, lambda: self.managers, self._node_facts)
+        return fetcher, ImageStreams(ports).handlers() | {image_transfer.RECEIVE: fetcher.accept}
 
     def _node_facts(self) -> NodeContext:
         description = self.description

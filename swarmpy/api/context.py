@@ -17,6 +17,7 @@ from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.plan import features
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode
+from swarmpy.ports.images import ImagePorts
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
 MAX_REQUEST_ID_LENGTH = 128
@@ -62,6 +63,7 @@ class ApiContext:
     watch: Callable[[ControlPlane], None]
     """Called with each control plane in use, so that its events are followed."""
     state_dir: Path | None = None
+    images: ImagePorts | None = None
 
     def control(self) -> ControlPlane:
         """Return the control plane. Raises HttpError 503 with the reason if this node has none."""

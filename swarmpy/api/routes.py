@@ -45,6 +45,8 @@ class Router:
         version = _VERSION.fullmatch(segments[0])
         if version is not None:
             del segments[0]
+        if len(segments) > 3 and segments[0] == "distribution":  # an image name may contain slashes
+            segments[1:-1] = ["/".join(segments[1:-1])]
         allowed = set()
         for method, pattern, handler in self._index.get((segments[0], len(segments)), ()) if segments else ():
             params = _match_pattern(pattern, segments)

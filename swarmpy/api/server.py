@@ -21,6 +21,7 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
+from swarmpy.api.resources.images import ImagesApi
 from swarmpy.api.resources.info import InfoApi
 from swarmpy.api.resources.logs import LogsApi
 from swarmpy.api.resources.networks import NetworksApi
@@ -37,6 +38,7 @@ from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
+from swarmpy.ports.images import ImagePorts
 
 log = logging.getLogger("swarmpy.api")
 
@@ -75,10 +77,13 @@ class ApiServer:
         entropy: Entropy,
         clock: Clock,
         state_dir: Path | None = None,
+        images: ImagePorts | None = None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
-        self._context = ApiContext(local, self._engine, clock, entropy, self._events.watch, state_dir)
+        self._context = ApiContext(
+            local, self._engine, clock, entropy, self._events.watch, state_dir, images=images
+        )
         self._http: web.Server | None = None
         self._read_only: web.Server | None = None
         self._connection_router: ConnectionRouter | None = None
@@ -163,6 +168,7 @@ class ApiServer:
             ProgressApi(context),
             StatsApi(context),
             VolumesApi(context),
+            ImagesApi(context),
             InfoApi(context),
             SystemApi(context),
             LogsApi(context),

@@ -12,6 +12,7 @@ from swarmpy.manager.diagnostics import NetworkDiagnostics
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
+from swarmpy.manager.images import ImageReplica
 from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
@@ -39,6 +40,7 @@ from swarmpy.ports import (
     ReplicatedLog,
     RpcTransport,
 )
+from swarmpy.ports.images import BlobStore
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -78,6 +80,7 @@ class Manager:
         on_stalled: Callable[[str], None] = lambda _reason: None,
         *,
         instance: int = 0,
+        blobs: BlobStore | None = None,
     ) -> None:
         self._on_stalled = on_stalled
         self._log, self._store, self._transport = log, store, transport
@@ -98,6 +101,7 @@ class Manager:
         self.control = ManagerControl(
             log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )
+        self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -144,6 +148,8 @@ class Manager:
         on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
         on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
+        if self._images is not None:
+            on_call("image.request", self._images.serve_request)
         on_channel("stream.attach", self._streams.serve_attach)
         on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
@@ -162,6 +168,8 @@ class Manager:
             if not retry:
                 raise
         self._task = asyncio.create_task(self._follow_leadership(), name="leadership")
+        if self._images is not None:
+            self._images.start(self._store)
 
     async def force_new_cluster(self) -> None:
         """Restart as the only manager of the cluster. Raises RaftError if there is no state to keep."""
@@ -173,6 +181,8 @@ class Manager:
 
     async def stop(self) -> None:
         """Stop the leader services and the Raft log."""
+        if self._images is not None:
+            await self._images.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

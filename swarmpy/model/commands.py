@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Attachment, Cluster, NodeDescription, TaskStatus
+from swarmpy.model.objects import Attachment, Cluster, Image, NodeDescription, TaskStatus
 
 
 class Command(codec.StrictStruct, frozen=True, kw_only=True):
@@ -286,6 +286,27 @@ class ForgetVolume(Command, frozen=True, kw_only=True, tag="forget-volume"):
     holder: str = ""
 
 
+class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
+    """Record an image that the managers have stored, and make `name` refer to it."""
+
+    image: Image
+    name: str
+
+
+class UntagImage(Command, frozen=True, kw_only=True, tag="untag-image"):
+    """Make `name` refer to no pushed image."""
+
+    name: str
+
+
+class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
+    """Remove those of the images `ids` that no task, service spec or previous spec refers to."""
+
+    ids: tuple[str, ...]
+
+
+ImageCommand = RecordImage | UntagImage | PruneImages
+
 VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume
 
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer
@@ -317,6 +338,7 @@ AnyCommand = (
     | NetworkCommand
     | NodeCommand
     | VolumeCommand
+    | ImageCommand
 )
 
 

@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
     Config,
+    Image,
     Network,
     Node,
     Object,
@@ -160,8 +161,9 @@ VOLUME: Kind[Volume] = Kind(
     },
     redacted=("options",),  # those of a CIFS share include its password
 )
+IMAGE: Kind[Image] = Kind("image", Image, lambda item: item.name)
 
 REGISTRY: dict[str, Kind[Any]] = {
-    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME)
+    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE)
 }
 """By name, in the order in which snapshots store them."""

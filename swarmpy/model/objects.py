@@ -473,7 +473,43 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether it was an old copy when a slot left its current data elsewhere and started on it."""
 
 
-AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume
+class Blob(StrictStruct, frozen=True, gc=False):
+    """An image's configuration or one of its layers. `digest` and `size` are those of the stored bytes."""
+
+    digest: str
+    size: int
+    compression: str = ""
+
+
+class Image(Object, frozen=True, kw_only=True, tag="image"):
+    """A pushed image, whose blobs the managers store. `id` is the SHA-256 of its configuration, in hex."""
+
+    name: str = ""
+    """The NAME:TAG of its last push, for messages."""
+    tags: tuple[str, ...] = ()
+    """The names that refer to it now, sorted. A push of another image takes a name away."""
+    os: str = ""
+    architecture: str = ""
+    config_size: int = 0
+    layers: tuple[Blob, ...] = ()
+
+    @property
+    def digest(self) -> str:
+        """The image ID as Docker writes it."""
+        return f"sha256:{self.id}"
+
+    @property
+    def config(self) -> Blob:
+        """The configuration."""
+        return Blob(self.digest, self.config_size)
+
+    @property
+    def blobs(self) -> tuple[Blob, ...]:
+        """The configuration and the layers."""
+        return (self.config, *self.layers)
+
+
+AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume | Image
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 
 

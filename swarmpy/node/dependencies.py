@@ -23,6 +23,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.images import ImagePorts
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,10 @@ class NodeDependencies(Protocol):
     @property
     def volumes(self) -> Volumes:
         """The volumes of the node's container engine."""
+
+    @property
+    def images(self) -> ImagePorts | None:
+        """The node's pushed images. None in the simulator, whose images have no content."""
 
     @property
     def sockets(self) -> Sockets:

@@ -81,6 +81,7 @@ class ClusterMember:
             sockets=deps.sockets,
             mounts=deps.make_mounts(record.node_id),
             volumes=deps.volumes,
+            images=deps.images,
             transport=self._transport,
             disk=deps.disk,
             clock=deps.clock,
@@ -296,6 +297,7 @@ class ClusterMember:
             self._deps.entropy,
             on_stalled=self._agent.manager_stalled,
             instance=self._claim().instance,
+            blobs=self._deps.images.store if self._deps.images else None,
         )
         manager.register()
         if not self._listening:

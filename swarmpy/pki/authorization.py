@@ -102,6 +102,7 @@ _ALL_RULES = (
     Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
     Rule("stream.attach", "channel", _NODES, own_node=True),
+    Rule("image.request", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
     # Managers only.
     Rule("raft", "channel", _MANAGERS, max_body=16 * MIB, max_reply=16 * MIB),

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND
@@ -313,6 +314,12 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
     container = task.view.container
     if state == TaskState.ASSIGNED:
         return [f"not yet accepted by node {hostname}"]
+    if state in (TaskState.ACCEPTED, TaskState.PREPARING) and pushed_id(container):
+        reported = task.status.message not in ("accepted", "preparing")
+        step = (
+            task.status.message if reported else "fetching the pushed image from a manager if it is missing"
+        )
+        return [f"preparing on node {hostname} ({step})"]
     if state in (TaskState.ACCEPTED, TaskState.PREPARING):
         return [f"preparing on node {hostname} (pulling image {container.image} if it is missing)"]
     if state == TaskState.READY and task.desired >= TaskState.RUNNING:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
@@ -41,6 +42,7 @@ STREAMS = Feature("streams to nodes", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
+IMAGES = Feature("pushed images", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 
 
@@ -54,6 +56,7 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
     container = template.container
     used = (
         (FILES, container.files),
+        (IMAGES, pushed_id(container)),
         (READ_ONLY_API, access_mode(container) == READ_ONLY),
         (FULL_TEMPLATES, uses_full_syntax(container)),
     )
@@ -72,6 +75,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [NODE_NETWORKS]
         case commands.HoldVolume() | commands.RecordVolume():
             return [VOLUMES]
+        case commands.RecordImage():
+            return [IMAGES]
     return []
 
 

@@ -18,6 +18,7 @@ from swarmpy.model.objects import (
     AnyObject,
     Cluster,
     Config,
+    Image,
     Network,
     Node,
     Object,
@@ -58,6 +59,7 @@ class ClusterState:
     secrets: Table[Secret] = field(default_factory=Table)
     configs: Table[Config] = field(default_factory=Table)
     volumes: Table[Volume] = field(default_factory=Table)
+    images: Table[Image] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

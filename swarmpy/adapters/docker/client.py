@@ -137,16 +137,17 @@ class DockerClient:
     async def stream(
         self, method: str, path: str, *, query: Query | None = None, body: Mapping[str, Any] | None = None,
         headers: Mapping[str, str] | None = None, read_timeout: float | None = None,
+        upload: AsyncIterator[bytes] | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
         """Yield the response once its headers arrive; leaving the block ends it. Errors are as for
-        `request`.
+        `request`. `upload` is a streamed body.
         """
         try:
             if not self._version:
                 self._version = await self._negotiate_version()
                 self.has_answered = True
             all_headers = dict(headers or {})
-            data = None
+            data: bytes | AsyncIterator[bytes] | None = upload
             if body is not None:
                 data, all_headers["Content-Type"] = json.dumps(body).encode(), "application/json"
             path = f"/v{self._version}{path}"
@@ -190,7 +191,7 @@ class DockerClient:
 
     def _send(
         self, method: str, path: str, headers: Mapping[str, str], query: Query | None = None,
-        data: bytes | None = None, read_timeout: float | None = None,
+        data: bytes | AsyncIterator[bytes] | None = None, read_timeout: float | None = None,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:  # fmt: skip
         if self._session is None:
             self._session = aiohttp.ClientSession(

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.images import ImagePuller
+from swarmpy.agent.tasks.pushed_images import ImageFetcher
+from swarmpy.model.images import id_in_tag
 from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
 from swarmpy.plan.agent.tasks.model import Create, EngineAction, Pull, Remove, Start, Stop
@@ -37,9 +39,15 @@ class TaskExecutor:
     """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
     def __init__(
-        self, engine: Engine, networks: EngineNetworks, sockets: Sockets, mounts: TaskMounts
+        self,
+        engine: Engine,
+        networks: EngineNetworks,
+        sockets: Sockets,
+        mounts: TaskMounts,
+        fetcher: ImageFetcher | None = None,
+        on_progress: Callable[[str, str], None] = lambda _task_id, _message: None,
     ) -> None:
-        self._mounts = mounts
+        self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
         self._engine, self._networks, self._sockets = engine, networks, sockets
         self._creates, self._starts, self._puller = (
             ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD),
@@ -55,6 +63,8 @@ class TaskExecutor:
         Raises EngineError or AlreadyCreatedError.
         """
         match action:
+            case Pull() if self._fetcher is not None and (image_id := id_in_tag(action.image)):
+                await self._fetcher.fetch(image_id, lambda message: self._on_progress(action.key, message))
             case Pull():
                 await self._puller.fetch(action.image, action.auth)
             case Create():

@@ -23,6 +23,7 @@ from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.observed import created_container, running_sandboxes, to_container
+from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
@@ -134,6 +135,7 @@ class Worker:
         session: ManagerSession,
         facts: Callable[[], NodeContext],
         on_engine_status: Callable[[str], None],
+        fetcher: ImageFetcher | None = None,
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._mounts, self._state, self._trigger = mounts, state, trigger
@@ -154,7 +156,9 @@ class Worker:
         self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
-        self._executor = TaskExecutor(engine, network.engine_networks, sockets, mounts)
+        self._executor = TaskExecutor(
+            engine, network.engine_networks, sockets, mounts, fetcher, self._report_progress
+        )
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
 
@@ -445,6 +449,11 @@ class Worker:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
             )
+
+    def _report_progress(self, key: str, message: str) -> None:
+        local = self.tasks.get(key)
+        if local is not None and local.status.state is TaskState.PREPARING:
+            self._dispatch(Report(key, replace(local.status, message=message)))
 
     def _update_task(self, key: str, **changes: bool | str) -> None:
         local = self.tasks.get(key)

@@ -38,6 +38,7 @@ def is_cluster_request(method: str, path: str) -> bool:
     first = bare_path.lstrip("/").split("/", 1)[0]
     return (
         first in CLUSTER_PREFIXES
+        or (method == "GET" and first == "distribution")
         or _is_network_request(method, bare_path)
         or _is_container_request(method, bare_path)
     )

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from swarmpy.model import commands as c
 from swarmpy.plan import features
-from swarmpy.plan.admission import cluster, files, network, node, service, standalone, tasks, volume
+from swarmpy.plan.admission import cluster, files, images, network, node, service, standalone, tasks, volume
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 
@@ -45,6 +45,8 @@ def _admit(
             return _admit_network(now, state, command)
         case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():
             return volume.admit(now, state, command)
+        case c.RecordImage() | c.UntagImage() | c.PruneImages():
+            return images.admit(state, command)
         case c.InitCluster() | c.UpdateCluster() | c.AddPools():
             return _admit_cluster(now, state, command)
         case _:

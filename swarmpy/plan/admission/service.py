@@ -24,7 +24,7 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
-from swarmpy.plan.admission import placement, validate
+from swarmpy.plan.admission import images, placement, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
@@ -40,7 +40,9 @@ AdmissionResult = tuple[list[Change], Result]
 
 def create(now: int, state: ClusterState, command: CreateService) -> AdmissionResult:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
-    text, spec = _validate(state, normalise(parse_spec(command.spec), command.fallback_name))
+    raw = normalise(parse_spec(command.spec), command.fallback_name)
+    images.pin(state, raw)
+    text, spec = _validate(state, raw)
     placement.check_satisfiable(None, spec)
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
@@ -70,6 +72,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     raw = normalise(parse_spec(command.spec))
     preserve_port_extensions(raw, service)
     drop_stale_platforms(raw, service)
+    images.pin(state, raw, service.view.task_template.container.image)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")

@@ -186,7 +186,7 @@ def _check_placement(placement: Placement) -> None:
 def _check_container(container: ContainerSpec) -> None:
     _check_windows_options(container)
     _check_privileges(container.privileges)
-    _check_image(container.image)
+    check_image(container.image)
     _check_mounts(container.mounts)
     _check_files(container)
     if container.healthcheck is not None:
@@ -256,7 +256,8 @@ def _check_privileges(privileges: Privileges) -> None:
         raise InvalidArgument(f"invalid AppArmor mode {apparmor.mode!r}: use default or disabled")
 
 
-def _check_image(image: str) -> None:
+def check_image(image: str) -> None:
+    """Raise InvalidArgument unless `image` is a valid reference."""
     if not image:
         raise InvalidArgument("ContainerSpec: image reference must be provided")
     match = _IMAGE_PATTERN.match(image) if len(image) <= 1024 else None

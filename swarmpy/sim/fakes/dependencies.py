@@ -77,6 +77,7 @@ class SimDependencies:
         self.entropy = machine.make_entropy()
         self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
         self.engine = machine.make_engine()
+        self.images = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()

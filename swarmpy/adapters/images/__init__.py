@@ -1,0 +1,1 @@
+"""Pushed images on this node: the blob store on disk, and the Engine's export and load."""

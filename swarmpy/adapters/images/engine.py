@@ -1,0 +1,163 @@
+"""`DockerImages`: exports, loads and removes images in an Engine with the classic or the containerd store."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import aclosing, suppress
+from typing import IO, Any, cast
+from urllib.parse import quote
+
+import aiohttp
+
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.docker.decoding import parse_json_line, split_lines
+from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.images import ENGINE_REPOSITORY, engine_tag, id_in_tag
+from swarmpy.model.objects import Blob, Image
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import EngineError
+from swarmpy.ports.images import LocalImage, ReadBlob
+
+MAX_INSPECTED = 100
+"""The number of images, newest first, that are searched for reusable layers."""
+
+
+class _BlockingReader(io.RawIOBase):
+    """Lets a thread read a response that arrives on the event loop."""
+
+    def __init__(self, content: aiohttp.StreamReader, progress: Callable[[int], None]) -> None:
+        self._content, self._progress, self._size = content, progress, 0
+        self._loop = asyncio.get_running_loop()
+
+    def read(self, size: int = -1) -> bytes:
+        return asyncio.run_coroutine_threadsafe(self._read(size), self._loop).result()
+
+    async def _read(self, size: int) -> bytes:
+        try:
+            data = await self._content.read(size)
+        except (aiohttp.ClientError, OSError) as error:
+            raise Unavailable(f"the Engine stopped exporting the image: {error}") from None
+        self._size += len(data)
+        self._progress(self._size)
+        return data
+
+
+class DockerImages:
+    """Implements `EngineImages`. Exports go to `store`."""
+
+    def __init__(self, client: DockerClient, store: FileBlobStore) -> None:
+        self._client, self._store = client, store
+
+    async def inspect(self, name: str) -> LocalImage:
+        """Return the image with this name."""
+        found = await self._inspect(name)
+        if await self._uses_containerd():  # its ID is a manifest's digest
+            image_id = next(filter(None, map(id_in_tag, found.get("RepoTags") or ())), "")
+        else:
+            image_id = found["Id"].removeprefix("sha256:")
+        return LocalImage(found["Id"], image_id, found.get("Size") or 0)
+
+    async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
+        """Copy an image to the blob store."""
+        from swarmpy.adapters.images.archive import unpack
+
+        async with self._client.stream("GET", f"/images/{local.engine_id}/get") as response:
+            reader = cast("IO[bytes]", _BlockingReader(response.content, progress))
+            thread = asyncio.ensure_future(asyncio.to_thread(unpack, reader, self._store))
+            try:
+                await asyncio.wait({thread})
+            finally:
+                response.close()  # ends the thread, which must not outlive the caller's hold
+                await asyncio.gather(thread, return_exceptions=True)
+        return thread.result()
+
+    async def tag(self, local: LocalImage, image_id: str) -> None:
+        """Mark a local image as the pushed image `image_id`."""
+        query = {"repo": ENGINE_REPOSITORY, "tag": image_id}
+        await self._client.request("POST", f"/images/{local.engine_id}/tag", query=query)
+
+    async def pushed(self) -> list[str]:
+        """Return the IDs of the pushed images that the Engine has."""
+        tags = (tag for item in await self._list(pushed_only=True) for tag in item.get("RepoTags") or ())
+        return sorted(set(filter(None, map(id_in_tag, tags))))
+
+    async def reusable_layers(self) -> list[Sequence[str]]:
+        """Return the diff IDs of each image whose layers a `load` may leave out.
+
+        The containerd store keeps layers as they were compressed, so only pushed images have the same blobs.
+        """
+        listed = await self._list(pushed_only=await self._uses_containerd())
+        layers: list[Sequence[str]] = []
+        for item in sorted(listed, key=lambda item: -item.get("Created", 0))[:MAX_INSPECTED]:
+            with suppress(EngineError):  # removed meanwhile
+                layers.append((await self._inspect(item["Id"]))["RootFS"].get("Layers") or ())
+        return layers
+
+    async def load(self, image: Image, blobs: Sequence[Blob], read: ReadBlob) -> None:
+        """Load an image from `blobs`."""
+        from swarmpy.adapters.images.archive import pack
+
+        failure: Exception | None = None
+
+        async def body() -> AsyncIterator[bytes]:
+            nonlocal failure
+            try:
+                async with aclosing(pack(image, blobs, read)) as archive:
+                    async for data in archive:
+                        yield data
+            except Exception as error:  # the HTTP client would report it as a failure of the Engine
+                failure = error
+
+        try:
+            await self._load(image, body())
+        except EngineError:
+            if failure is None:
+                raise
+        if failure is not None:
+            raise failure
+
+    async def _load(self, image: Image, archive: AsyncIterator[bytes]) -> None:
+        headers, query = {"Content-Type": "application/x-tar"}, {"quiet": 1}
+        async with self._client.stream(
+            "POST", "/images/load", query=query, headers=headers, upload=archive
+        ) as response:
+            lines = [line async for line in split_lines(response.content.iter_any()) if line.strip()]
+        for message in map(parse_json_line, lines):
+            if detail := message.get("errorDetail") or message.get("error"):
+                raise EngineError(str(detail.get("message") if isinstance(detail, dict) else detail))
+            if str(message.get("stream")).startswith("Error unpacking"):  # containerd tags it nevertheless
+                await self.remove(image.id)
+                raise EngineError(message["stream"].strip())
+
+    async def remove(self, image_id: str) -> None:
+        """Remove a pushed image with the containers of finished tasks on it."""
+        tag = engine_tag(image_id)
+        filters = json.dumps({"label": [TASK_LABEL], "status": ["exited", "dead"]})
+        for container in await self._client.request(
+            "GET", "/containers/json", query={"all": 1, "filters": filters}
+        ):
+            if container["Image"] == tag:
+                await self._delete(f"/containers/{container['Id']}", v=1)
+        await self._delete(f"/images/{tag}")
+
+    async def _delete(self, path: str, **query: int) -> None:
+        try:
+            await self._client.request("DELETE", path, query=query)
+        except EngineError as error:
+            if not error.missing:
+                raise
+
+    async def _inspect(self, name: str) -> Any:
+        return await self._client.request("GET", f"/images/{quote(name, safe='/:@')}/json")
+
+    async def _list(self, *, pushed_only: bool) -> Any:
+        query = {"filters": json.dumps({"reference": [ENGINE_REPOSITORY]})} if pushed_only else None
+        return await self._client.request("GET", "/images/json", query=query) or []
+
+    async def _uses_containerd(self) -> bool:
+        status = (await self._client.request("GET", "/info")).get("DriverStatus") or ()
+        return ["driver-type", "io.containerd.snapshotter.v1"] in status

@@ -1,0 +1,67 @@
+"""Stream handlers for this node's blob store and the pushed images in its Engine (see `image_transfer`)."""
+
+from __future__ import annotations
+
+import logging
+
+import msgspec
+
+from swarmpy import image_transfer as transfer
+from swarmpy.model.objects import Image
+from swarmpy.ports import Body, Channel, EngineError, StreamHandler
+from swarmpy.ports.images import ImagePorts
+
+logger = logging.getLogger(__name__)
+
+LIST_BATCH = 1000
+"""Digests per message of a listing."""
+
+
+class ImageStreams:
+    """Serves the image streams that managers open."""
+
+    def __init__(self, ports: ImagePorts) -> None:
+        self._store, self._engine = ports.store, ports.engine
+
+    def handlers(self) -> dict[str, StreamHandler]:
+        """Return the handlers by stream kind."""
+        return {
+            transfer.STORE: self._receive,
+            transfer.SERVE: self._serve,
+            transfer.LIST: self._list,
+            transfer.REMOVE: self._remove,
+        }
+
+    async def _receive(self, channel: Channel, params: Body) -> None:
+        with self._store.hold():
+            await transfer.copy_missing(channel, self._store, msgspec.convert(params["image"], Image))
+            await channel.send({"end": True})
+            await channel.recv()  # the stream ends once the image is in the Raft log
+
+    async def _serve(self, channel: Channel, _params: Body) -> None:
+        await transfer.send_blobs(channel, self._store, self._store.digests())
+
+    async def _list(self, channel: Channel, _params: Body) -> None:
+        blobs, problem = sorted(self._store.digests()), ""
+        try:
+            loaded = await self._engine.pushed()
+        except EngineError as error:
+            loaded, problem = [], str(error)
+        for key, values in (("blobs", blobs), ("loaded", loaded)):
+            for start in range(0, len(values), LIST_BATCH):
+                await channel.send({key: values[start : start + LIST_BATCH]})
+        await channel.send({"end": True, "problem": problem})
+
+    async def _remove(self, channel: Channel, params: Body) -> None:
+        """Remove each image that the manager names. `clear_store` is for a node that was demoted."""
+        if params.get("clear_store"):
+            await self._store.sweep(())
+        while image_id := (await channel.recv()).get("image"):
+            try:
+                await self._engine.remove(image_id)
+            except EngineError as error:
+                await channel.send({"failed": str(error)})
+            else:
+                logger.info("pushed image removed: image=%s", image_id)
+                await channel.send({})
+        await channel.send({"end": True})

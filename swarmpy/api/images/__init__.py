@@ -1,0 +1,1 @@
+"""Operations on pushed images that involve several nodes: push, list and prune."""

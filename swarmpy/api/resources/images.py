@@ -1,0 +1,182 @@
+"""`/swarmpy/v1/images`: the pushed images. Docker's `/images` is the local Engine's."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.images import inventory
+from swarmpy.api.images.push import Push
+from swarmpy.api.proxy.forward import forward_to_engine, to_response
+from swarmpy.api.request import strict_flag
+from swarmpy.model.commands import PruneImages, UntagImage
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import Image, Node
+from swarmpy.plan import features, images
+from swarmpy.plan.admission.images import checked_name
+
+CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
+
+
+class ImagesApi:
+    """Handlers for /swarmpy/v1/images, and for the registry lookup of Docker's clients."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [
+            ("GET", "/distribution/{name}/json", self.resolve),
+            ("GET", "/swarmpy/v1/images", self.list_images),
+            ("POST", "/swarmpy/v1/images/push", self.push),
+            ("POST", "/swarmpy/v1/images/untag", self.untag),
+            ("POST", "/swarmpy/v1/images/prune", self.prune),
+        ]
+
+    async def resolve(self, request: web.Request) -> web.Response:
+        """Answer for a pushed image with its ID, which clients then pin. The Engine looks up any other."""
+        image = None
+        if (control := self._context.local.control) is not None:
+            with suppress(ClusterError):
+                image = images.find(await control.read_state(), request.match_info["name"])
+        if image is None:
+            path = await self._context.engine_path(request)
+            return to_response(await forward_to_engine(self._context, request, path=path))
+        descriptor = {"mediaType": CONFIG_MEDIA_TYPE, "digest": image.digest, "size": image.config_size}
+        return render.json_response({"Descriptor": descriptor, "Platforms": [_platform(image)]})
+
+    async def list_images(self, _request: web.Request) -> web.Response:
+        """List the pushed images, newest first, with their users and the nodes that have them."""
+        control = self._context.control()
+        state = await control.read_state()
+        nodes = await inventory.collect(control, state) if state.images.rows else []
+        uses = images.uses(state)
+        listed = [
+            _image(image)
+            | {
+                "tags": image.tags,
+                "pushed_at": render.timestamp(image.created_at),
+                "used_by": uses.get(image.id, []),
+                "copies": [_node(item.node) for item in nodes if item.stores(image)],
+                "nodes": [_node(item.node) for item in nodes if image.id in item.loaded],
+            }
+            for image in sorted(state.images, key=lambda image: -image.created_at)
+        ]
+        return render.json_response({"images": listed, "unreachable": _unreachable(nodes)})
+
+    async def push(self, request: web.Request) -> web.StreamResponse:
+        """Push the local image ?name= and stream the progress. ?dry_run=1 only reports its ID."""
+        self._context.control()
+        dry_run = strict_flag(request, "dry_run")
+        if self._context.images is None:
+            raise HttpError(501, "this node has no image store")
+        events: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue()
+        response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
+
+        async def write(event: dict[str, Any]) -> None:
+            await response.prepare(request)
+            await response.write(msgspec.json.encode(event) + b"\n")
+
+        with plain_errors():
+            name = checked_name(request.query.get("name", ""))
+            push = Push(self._context, self._context.images, name, events.put_nowait)
+            task = asyncio.create_task(push.run(dry_run=dry_run), name="image-push")
+            task.add_done_callback(lambda _: events.put_nowait(None))
+            try:
+                while event := await events.get():
+                    await write(event)
+                await write({"done": True} | _image(task.result()) | {"name": name})
+            except ClusterError as error:
+                if not response.prepared:
+                    raise
+                await write({"error": error.message})
+            finally:
+                task.cancel()
+                await asyncio.gather(task, return_exceptions=True)
+        return response
+
+    async def untag(self, request: web.Request) -> web.Response:
+        """Make ?name= refer to the registry again. The image stays until it is pruned."""
+        self._context.control()
+        with plain_errors():
+            await self._context.submit(UntagImage(name=checked_name(request.query.get("name", ""))))
+        return web.Response()
+
+    async def prune(self, request: web.Request) -> web.Response:
+        """Remove the pushed images that nothing needs, from the managers and from every Engine."""
+        control, dry_run = self._context.control(), strict_flag(request, "dry_run")
+        before = await control.read_state()
+        unused = images.unused(before)
+        in_use = before.cluster is not None and before.cluster.feature_level >= features.IMAGES.level
+        nodes = await inventory.collect(control, before) if in_use else []
+        if dry_run:
+            kept = [image for image in before.images if image not in unused]
+        else:
+            if unused:
+                await self._context.submit(PruneImages(ids=tuple(image.id for image in unused)))
+            kept = list((await control.read_state()).images)
+        stale = {item.node.id: sorted(item.loaded - {image.id for image in kept}) for item in nodes}
+        errors = {} if dry_run else await self._remove(nodes, stale, kept)
+        removed = [image for image in unused if all(image.id != other.id for other in kept)]
+        freed = images.blob_sizes(removed).items() - images.blob_sizes(kept).items()
+        return render.json_response(
+            {
+                "images": [_image(image) for image in removed],
+                "reclaimed_bytes": sum(size for _, size in freed),
+                "copies": [
+                    {
+                        "id": f"sha256:{key}",
+                        "node": _node(item.node),
+                        "error": errors.get((item.node.id, key), ""),
+                    }
+                    for item in nodes
+                    for key in stale[item.node.id]
+                ],
+                "unreachable": _unreachable(nodes),
+            }
+        )
+
+    async def _remove(
+        self, nodes: list[inventory.Inventory], stale: dict[str, list[str]], kept: list[Image]
+    ) -> dict[tuple[str, str], str]:
+        """Return errors by node and image ID. A former manager's store goes once the managers have it all."""
+        managers = [item for item in nodes if item.node.role is Role.MANAGER]
+        replicated = all(item.stores(image) for item in managers for image in kept)
+
+        async def remove(item: inventory.Inventory) -> dict[tuple[str, str], str]:
+            node, ids = item.node, stale[item.node.id]
+            clear = replicated and bool(item.blobs) and node.role is not Role.MANAGER
+            if not ids and not clear:
+                return {}
+            errors = await inventory.remove(self._context.control(), node, ids, clear_store=clear)
+            return {(node.id, key): error for key, error in errors.items()}
+
+        return {
+            key: error for part in await asyncio.gather(*map(remove, nodes)) for key, error in part.items()
+        }
+
+
+def _platform(image: Image) -> render.Json:
+    return {"architecture": image.architecture, "os": image.os}
+
+
+def _image(image: Image) -> render.Json:
+    size = sum(images.blob_sizes([image]).values())
+    return {"id": image.digest, "name": image.name, "size": size, "platform": _platform(image)}
+
+
+def _node(node: Node) -> render.Json:
+    return {"id": node.id, "name": node.hostname}
+
+
+def _unreachable(nodes: list[inventory.Inventory]) -> list[render.Json]:
+    return [_node(item.node) | {"error": item.error} for item in nodes if item.error]

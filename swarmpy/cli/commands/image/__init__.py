@@ -1,0 +1,1 @@
+"""`swarmpy image`: images that the cluster distributes itself, and the builds of `stack deploy --build`."""

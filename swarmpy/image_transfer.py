@@ -1,0 +1,118 @@
+"""The transfer of image blobs over a stream, for agents, managers and the API.
+
+The receiver leads. It sends `{"blob": DIGEST}`, and the sender answers with `{"data": BYTES}` messages and
+then `{}` or `{"failed": TEXT}`. After a digest mismatch the receiver sends `{"verify": DIGEST}`,
+so that the sender drops a corrupt copy. Any other message ends the transfer.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncGenerator, Callable, Collection
+from contextlib import aclosing
+
+from swarmpy.model.errors import ClusterError, PermissionDenied, Unavailable
+from swarmpy.model.objects import Blob, Image
+from swarmpy.ports import Body, Stream
+from swarmpy.ports.images import BlobStore
+
+RECEIVE = "image.receive"
+"""Answers a node's `image.request` call. The node receives blobs for its Engine."""
+STORE = "image.store"
+"""Another manager receives an image's blobs for its store, and holds them until the stream ends."""
+SERVE = "image.serve"
+"""The node sends blobs from its store."""
+LIST = "image.list"
+"""The node reports the pushed images in its Engine and the blobs in its store."""
+REMOVE = "image.remove"
+"""The node removes pushed images from its Engine."""
+
+
+class CorruptBlobError(Unavailable):
+    """A blob's content does not have its digest."""
+
+
+async def send_blobs(
+    stream: Stream, store: BlobStore, allowed: Collection[str], count: Callable[[int], None] = lambda _: None
+) -> Body:
+    """Answer requests for the `allowed` digests, and return the message that ends the transfer.
+
+    `count` is called with the size of each chunk.
+    """
+    while True:
+        request = await stream.recv()
+        digest = request.get("blob") or request.get("verify")
+        if digest is None:
+            return request
+        if not isinstance(digest, str) or digest not in allowed:
+            raise PermissionDenied("the requested blob is not part of the image")
+        if "verify" in request:
+            await store.verify(digest)
+            await stream.send({})
+            continue
+        async with aclosing(_messages(store, digest)) as messages:
+            async for message in messages:
+                await stream.send(message)
+                count(len(message.get("data", b"")))
+
+
+async def _messages(store: BlobStore, digest: str) -> AsyncGenerator[Body, None]:
+    try:
+        async with aclosing(store.read(digest)) as chunks:
+            async for data in chunks:
+                yield {"data": data}
+    except ClusterError as error:
+        yield {"failed": error.message}
+    else:
+        yield {}
+
+
+async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None]:
+    """Implements `ReadBlob` on a stream."""
+    await stream.send({"blob": blob.digest})
+    try:
+        async with aclosing(_verified(blob, _chunks(stream))) as chunks:
+            async for data in chunks:
+                yield data
+    except CorruptBlobError:
+        await stream.send({"verify": blob.digest})
+        await stream.recv()
+        raise
+
+
+async def read_blob(store: BlobStore, blob: Blob) -> AsyncGenerator[bytes, None]:
+    """Implements `ReadBlob` on the local store."""
+    try:
+        async with aclosing(_verified(blob, store.read(blob.digest))) as chunks:
+            async for data in chunks:
+                yield data
+    except CorruptBlobError:
+        await store.verify(blob.digest)
+        raise
+
+
+async def copy_missing(stream: Stream, store: BlobStore, image: Image) -> None:
+    """Receive the image's blobs that the store lacks."""
+    for blob in image.blobs:
+        if blob.digest not in store.digests():
+            async with aclosing(receive_blob(stream, blob)) as chunks:
+                await store.write(blob, chunks)
+
+
+async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
+    while message := await stream.recv():
+        if not isinstance(data := message.get("data"), bytes) or not data:
+            raise Unavailable(str(message.get("failed", "malformed message"))[:500])
+        yield data
+
+
+async def _verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    checksum, size = hashlib.sha256(), 0
+    async with aclosing(chunks):
+        async for data in chunks:
+            if (size := size + len(data)) > blob.size:
+                break
+            checksum.update(data)
+            yield data
+    if size != blob.size or f"sha256:{checksum.hexdigest()}" != blob.digest:
+        raise CorruptBlobError(f"the copy of blob {blob.digest} is corrupt")

@@ -1,0 +1,68 @@
+"""Names, references and configurations of pushed images.
+
+A service runs a pushed image as NAME:TAG@ID, where the ID is the digest of the image's configuration. The
+label `LABEL` tells that from a registry's digest. Admission sets it, so agents and the scheduler need
+nothing but the task template.
+"""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from swarmpy.model.specs import ContainerSpec
+
+LABEL, PUSHED = "io.swarmpy.image", "pushed"
+ENGINE_REPOSITORY = "swarmpy.invalid/pushed"
+"""The repository of pushed images in an Engine. No pull can write to it, because the domain is reserved."""
+DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+MAX_CONFIG_BYTES = 4 << 20
+_DOCKER_HUB = re.compile(r"(?:(?:index\.)?docker\.io/)?(?:library/(?=[^/]+\Z))?")
+
+
+class RootFs(msgspec.Struct, frozen=True):
+    """The digests of an image's uncompressed layers, lowest first."""
+
+    diff_ids: tuple[str, ...] = ()
+
+
+class ImageConfig(msgspec.Struct, frozen=True):
+    """The part of an OCI image configuration that a transfer needs."""
+
+    os: str = ""
+    architecture: str = ""
+    rootfs: RootFs = RootFs()
+
+
+def parse_config(data: bytes) -> ImageConfig:
+    """Parse an image configuration. Raises ValueError."""
+    return msgspec.json.decode(data, type=ImageConfig)
+
+
+def canonical_name(reference: str) -> str:
+    """Return the NAME:TAG of a reference, in the short form that Docker displays."""
+    name = _DOCKER_HUB.sub("", reference.partition("@")[0], count=1)
+    return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
+
+
+def pinned_id(reference: str) -> str:
+    """Return the hexadecimal SHA-256 digest of a reference, or "" if it has none."""
+    digest = reference.partition("@")[2]
+    return digest.removeprefix("sha256:") if DIGEST.fullmatch(digest) else ""
+
+
+def pushed_id(container: ContainerSpec) -> str:
+    """Return the ID of the pushed image that the container runs, or "" for any other image."""
+    return pinned_id(container.image) if container.labels.get(LABEL) == PUSHED else ""
+
+
+def engine_tag(image_id: str) -> str:
+    """Return a pushed image's tag in the Engines, which derive different IDs depending on their store."""
+    return f"{ENGINE_REPOSITORY}:{image_id}"
+
+
+def id_in_tag(tag: str) -> str:
+    """Return the image ID in an `engine_tag`, or "" for any other reference."""
+    repository, _, image_id = tag.partition(":")
+    return pinned_id(f"@sha256:{image_id}") if repository == ENGINE_REPOSITORY else ""

@@ -1,0 +1,90 @@
+"""Admission of pushed images, and the pinning of service specs to them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import InvalidArgument, NotFound
+from swarmpy.model.images import ENGINE_REPOSITORY, LABEL, PUSHED, canonical_name, pinned_id
+from swarmpy.model.objects import Image
+from swarmpy.plan import images
+from swarmpy.plan.admission.validate import check_image
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def admit(state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c.Result]:
+    """Return the changes and result of a command on images. Raises ClusterError."""
+    match command:
+        case c.RecordImage():
+            return _record(state, command.image, checked_name(command.name)), c.Result(id=command.image.id)
+        case c.UntagImage():
+            name = checked_name(command.name)
+            if (image := images.find(state, name)) is None:
+                raise NotFound(f"no pushed image is named {name}: see 'swarmpy image ls'")
+            return [_untag(image, name)], c.Result(id=image.id)
+        case c.PruneImages():
+            unused = (image.id for image in images.unused(state) if image.id in command.ids)
+            return [Delete("image", image_id, "image prune") for image_id in unused], c.Result()
+
+
+def checked_name(reference: str) -> str:
+    """Return the NAME:TAG under which an image is pushed. Raises InvalidArgument."""
+    advice = "use NAME[:TAG], and 'docker tag' to give an image a name"
+    try:
+        check_image(reference)
+    except InvalidArgument:
+        raise InvalidArgument(f"invalid image name {reference!r}: {advice}") from None
+    if "@" in reference or reference.startswith(("sha256:", ENGINE_REPOSITORY)):
+        raise InvalidArgument(f"{reference} is an ID or a digest: {advice}")
+    return canonical_name(reference)
+
+
+def _record(state: ClusterState, image: Image, name: str) -> list[Change]:
+    known, previous = state.images.get(image.id), images.find(state, name)
+    if known is not None and known is previous and known.layers == image.layers:
+        return []
+    tags = tuple(sorted({name, *(known.tags if known else ())}))
+    recorded = Put(replace(known or image, name=name, tags=tags, layers=image.layers), "image push")
+    return [recorded] if previous is None or previous is known else [_untag(previous, name), recorded]
+
+
+def _untag(image: Image, name: str) -> Change:
+    return Put(replace(image, tags=tuple(tag for tag in image.tags if tag != name)), "image untag")
+
+
+def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
+    """Pin a normalised spec to the pushed image that it names, and set or remove the label that says so.
+
+    `previous` is the service's image before an update. If that stays the same, it is not looked up by name,
+    so scaling a service never changes what it runs. Raises InvalidArgument.
+    """
+    task = spec["TaskTemplate"]
+    container = task.get("ContainerSpec") or {}
+    reference, labels = container.get("Image") or "", container.get("Labels") or {}
+    image = images.find(state, reference) if "@" in reference or reference != previous else None
+    if image is None:
+        if labels.get(LABEL) != PUSHED:
+            return
+        if not previous and pinned_id(reference):  # the spec was copied from another service
+            raise InvalidArgument(
+                f"image {reference} was pruned or pushed to another cluster: push it with 'swarmpy image "
+                f"push', or remove the container label {LABEL} if it is in a registry"
+            )
+        del labels[LABEL]
+        if not labels:
+            del container["Labels"]
+        return
+    container["Labels"] = {**labels, LABEL: PUSHED}
+    if "@" not in reference:
+        container["Image"] = f"{canonical_name(reference)}@{image.digest}"
+        task["Placement"] = {**(task.get("Placement") or {}), "Platforms": [_platform(image)]}
+
+
+def _platform(image: Image) -> dict[str, str]:
+    """Return the placement that Docker's clients derive. They leave out "arm", which has many variants."""
+    fields = {"Architecture": "" if image.architecture == "arm" else image.architecture, "OS": image.os}
+    return {key: value for key, value in fields.items() if value}

@@ -1,0 +1,191 @@
+"""`swarmpy image` and `stack deploy --build` on real Engines."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import nodes
+from tests.e2e.cluster import Cluster, wait_until
+
+pytestmark = pytest.mark.lab
+
+APP = "team/app:latest"
+SLOW_DOWN = """
+add table inet slow
+add chain inet slow input { type filter hook input priority 0; }
+add rule inet slow input meta length > 1000 limit rate over 1 mbytes/second burst 256 kbytes drop
+"""
+
+
+@pytest.fixture
+def images(cluster: Cluster) -> Iterator[Cluster]:
+    """The cluster, whose pushed images are pruned afterwards."""
+    yield cluster
+    if not cluster.destructive:
+        cluster.reset()
+        wait_until(
+            lambda: not cluster.swarmpy("image", "prune", check=False).returncode and not listed(cluster),
+            30,
+            "the images are pruned",
+        )
+
+
+def build(cluster: Cluster, directory: Path, version: str, *, megabytes: int = 1) -> str:
+    """Build APP on m1 with one large layer that versions share, and return its ID."""
+    if not (data := directory / "data").exists():
+        data.write_bytes(os.urandom(megabytes * 10**6))
+    (directory / "version").write_text(version)
+    (directory / "Dockerfile").write_text("FROM sleeper\nCOPY data /\nCOPY version /\n")
+    return cluster.engine("build", "-q", "-t", APP, str(directory), node="m1").stdout.strip()
+
+
+def listed(cluster: Cluster, via: str = "m1") -> dict[str, dict[str, str]]:
+    rows = cluster.swarmpy("image", "ls", "--no-trunc", "--format", "json", node=via).stdout.splitlines()
+    return {row["ID"]: row for row in map(json.loads, rows)}
+
+
+def loaded(cluster: Cluster, node: str) -> set[str]:
+    args = ["images", "--no-trunc", "--format", "{{.ID}}", "swarmpy.invalid/pushed"]
+    return set(cluster.engine(*args, node=node).stdout.split())
+
+
+def state_dir(cluster: Cluster, node: str) -> Path:
+    return cluster.lab.node_dir(cluster.lab.node(node)) / "swarmpy"
+
+
+def stored(cluster: Cluster, node: str) -> list[Path]:
+    return [
+        Path(top, name) for top, _, names in os.walk(state_dir(cluster, node) / "images") for name in names
+    ]
+
+
+def log(cluster: Cluster, node: str) -> str:
+    return nodes.log_path(cluster.lab, cluster.lab.node(node), "daemon").read_text(errors="replace")
+
+
+def read_file(cluster: Cluster, service: str, node: str, path: str = "/version") -> str:
+    (container,) = cluster.container_ids(service, node)
+    return cluster.engine("exec", container, "cat", path, node=node).stdout
+
+
+@contextmanager
+def slow_downloads(cluster: Cluster, node: str) -> Iterator[None]:
+    cluster.exec_on(node, "nft", SLOW_DOWN)
+    try:
+        yield
+    finally:
+        cluster.exec_on(node, "nft", "delete table inet slow")
+
+
+@pytest.mark.docker_cli
+@pytest.mark.full
+def test_push_update_rollback_and_prune(images: Cluster, tmp_path: Path) -> None:
+    missing = images.swarmpy("image", "push", "absent", check=False)
+    assert (missing.returncode, "is not in this node's Engine" in missing.stderr) == (1, True)
+    first = build(images, tmp_path, "1")
+    assert images.swarmpy("image", "push", "team/app").stdout == f"{APP}@{first}\n"
+    placement = ["--constraint", "node.hostname==w1", "--update-monitor", "1ms", "--rollback-monitor", "1ms"]
+    created = images.docker("service", "create", "-d", "--name", "app", *placement, "team/app", node="m2")
+    assert created.stderr == ""
+    images.wait_running("app", 1)
+    assert read_file(images, "app", "w1") == "1"
+
+    second = build(images, tmp_path, "2")
+    images.swarmpy("image", "push", APP)
+    images.swarmpy("service", "update", "--image", APP, "app")
+    assert read_file(images, "app", "w1") == "2"
+    assert f"image={second[7:]} layers=4 reused=3" in log(images, "w1")
+
+    third = build(images, tmp_path, "3")
+    images.swarmpy("image", "push", APP)
+    rows = listed(images)
+    assert {key: (row["Name"], row["Copies"], row["Nodes"], row["Users"]) for key, row in rows.items()} == {
+        first: (f"{APP} (old)", "3", "m1, w1", "app (rollback)"),
+        second: (f"{APP} (old)", "3", "m1, w1", "app"),
+        third: (APP, "3", "m1", ""),
+    }
+    assert f"Would remove {APP} ({third[7:19]})" in images.swarmpy("image", "prune", "--dry-run").stdout
+    assert listed(images).keys() == {first, second, third}
+    images.swarmpy("image", "prune")
+    assert listed(images).keys() == loaded(images, "m1") == {first, second}
+    assert images.engine("images", "-q", "--no-trunc", APP, node="m1").stdout.strip() == third
+
+    for container in images.engine("ps", "-aq", "--filter", "status=exited", node="w1").stdout.split():
+        images.engine("rm", container, node="w1")
+    for node in ("m1", "w1"):
+        images.engine("rmi", f"swarmpy.invalid/pushed:{first[7:]}", node=node)
+    images.swarmpy("service", "rollback", "app")
+    assert read_file(images, "app", "w1") == "1"
+
+    images.swarmpy("service", "rm", "app")
+    wait_until(
+        lambda: not images.swarmpy("image", "prune", check=False).returncode and not listed(images),
+        30,
+        "pruned",
+    )
+    assert loaded(images, "w1") == set()
+    wait_until(lambda: not any(stored(images, node) for node in images.managers), 30, "the stores are empty")
+
+
+@pytest.mark.docker_cli
+@pytest.mark.full
+@pytest.mark.destructive
+def test_interruptions_repair_loss_of_the_builder_and_a_late_joiner(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "20s")
+    cluster.swarmpy("leave", node="w2")
+    image = build(cluster, tmp_path, "1", megabytes=30)
+
+    push = [
+        sys.executable,
+        "-m",
+        "swarmpy",
+        "-H",
+        cluster.socket("m1", "SWARMPY_HOST"),
+        "image",
+        "push",
+        "-q",
+        APP,
+    ]
+    with slow_downloads(cluster, "m2"), subprocess.Popen(push) as interrupted:
+        wait_until(lambda: stored(cluster, "m2"), 30, "the copy has begun")
+        interrupted.kill()
+    wait_until(lambda: not any(stored(cluster, node) for node in cluster.managers), 30, "nothing is left")
+    assert listed(cluster) == {}
+
+    cluster.kill("m3", "daemon")
+    assert "will copy the image once it can" in cluster.swarmpy("image", "push", APP).stderr
+    cluster.start("m3", "daemon")
+    wait_until(lambda: listed(cluster)[image]["Copies"] == "3", 60, "m3 has repaired its store")
+
+    with slow_downloads(cluster, "w1"):
+        cluster.create("slow", "--constraint", "node.hostname==w1", image=APP)
+        wait_until(
+            lambda: "fetching the image: " in cluster.swarmpy("explain", "slow").stdout, 30, "progress"
+        )
+        cluster.swarmpy("service", "rm", "slow")
+        leftovers = ["sh", "-c", "ls /var/lib/docker/tmp | grep docker-import"]
+        wait_until(
+            lambda: cluster.exec_on("w1", *leftovers, check=False).returncode, 30, "the load has ended"
+        )
+    assert loaded(cluster, "w1") == set()
+
+    token = cluster.swarmpy("join-token", "-q", "worker").stdout.strip()
+    cluster.kill("m1", "node")
+    wait_until(lambda: not cluster.swarmpy("node", "ls", node="m2", check=False).returncode, 45, "a leader")
+    cluster.swarmpy("join", "--token", token, f"{cluster.lab.node('m2').address}:2377", node="w2")
+    damaged = max(stored(cluster, "m2"), key=lambda path: path.stat().st_size)
+    content = damaged.read_bytes()
+    damaged.write_bytes(content[:-1] + b"x")
+    cluster.swarmpy("service", "create", "-d", "--name", "app", "--mode", "global", APP, node="m2")
+    for node in ("m2", "m3", "w1", "w2"):
+        wait_until(lambda on=node: cluster.container_ids("app", on), 60, f"the task runs on {node}")
+        assert loaded(cluster, node) == {image}
+    wait_until(lambda: damaged.exists() and damaged.read_bytes() == content, 30, "the blob is repaired")
