@@ -313,6 +313,19 @@ class Agent:
         await self._reconciler.ports.prober.stop()
         await self._network.diagnostics.stop()
 
+    async def reconnect(self, managers: list[tuple[str, str]]) -> None:
+        """End the session, if there is one, and open the next one with `managers`."""
+        sessions = [task for task in self._tasks if task.get_name() == "session"]
+        for task in sessions:
+            task.cancel()
+        await asyncio.gather(*sessions, return_exceptions=True)
+        self._session.redirect(managers)
+        await self._worker.save_now()  # at startup, the journal's managers take precedence
+        for task in sessions:
+            if task in self._tasks:  # unless the agent has stopped meanwhile
+                self._tasks.remove(task)
+                self._tasks.append(asyncio.create_task(_supervise(self._run_session), name="session"))
+
     async def wipe(self) -> None:
         """End the session, then remove all of the cluster's containers and networks from this node."""
         for task in self._tasks:

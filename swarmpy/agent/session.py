@@ -144,6 +144,11 @@ class Session:
         if managers:
             self.managers = [(manager.node_id, manager.address) for manager in managers]
 
+    def redirect(self, managers: list[tuple[str, str]]) -> None:
+        """Forget all manager addresses but these. Call it only while `run` is not running."""
+        self.managers = managers
+        self._last_leader_address = self._last_leader_address and managers[0][1]
+
     def report_description(self) -> None:
         """Queue the current node description for the leader."""
         self._description_changed = True

@@ -19,6 +19,7 @@ from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
+from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
 from swarmpy.api.resources.images import ImagesApi
@@ -157,6 +158,7 @@ class ApiServer:
         context = self._context
         handlers = (
             SwarmApi(context),
+            BackupApi(context),
             NodesApi(context),
             ServicesApi(context),
             NetworksApi(context),

@@ -141,7 +141,14 @@ class Client:
                 "swarmpy daemon's socket"
             ) from None
 
-    def upload(self, path: str, query: dict[str, str], chunks: Iterator[bytes], content_type: str) -> Any:
+    def upload(
+        self,
+        path: str,
+        query: dict[str, str],
+        chunks: Iterator[bytes],
+        content_type: str,
+        headers: dict[str, str] | None = None,
+    ) -> Any:
         """POST a body of any length without a timeout, and return the decoded JSON. Raises as `call` does."""
         self.ping()
         self._connection.close()
@@ -150,7 +157,10 @@ class Client:
         try:
             with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
                 self._connection.request(
-                    "POST", f"{path}?{urlencode(query)}", chunks, {"Content-Type": content_type}
+                    "POST",
+                    f"{path}?{urlencode(query)}",
+                    chunks,
+                    {"Content-Type": content_type, **(headers or {})},
                 )
             response = self._connection.getresponse()
         except (ConnectionError, HTTPException) as error:

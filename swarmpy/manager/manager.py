@@ -82,7 +82,7 @@ class Manager:
         instance: int = 0,
         blobs: BlobStore | None = None,
     ) -> None:
-        self._on_stalled = on_stalled
+        self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
         self._log, self._store, self._transport = log, store, transport
         self._handlers: dict[str, CallHandler] = {}
         self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
@@ -339,9 +339,15 @@ class Manager:
             raise RemoteError("Unavailable", "the cluster is still being initialised; try again")
         return {"bundle": cluster.root_cert.encode()}
 
-    async def _serve_managers(self, _peer: Peer, _body: Body) -> Body:
+    async def _serve_managers(self, peer: Peer, _body: Body) -> Body:
         leader = node_id_of(self._log.status().leader or "")
-        return {"leader": leader, "managers": [m.to_body(item) for item in managers_of(self._store.state)]}
+        state = self._store.state
+        return {
+            "leader": leader,
+            "managers": [m.to_body(item) for item in managers_of(state)],
+            "responder": self._node_id,
+            "member": peer.node_id in state.nodes,
+        }
 
     async def _serve_leave(self, peer: Peer, _body: Body) -> Body:
         await self._writer.submit(LeaveCluster(node=peer.node_id))

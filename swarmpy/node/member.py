@@ -17,7 +17,7 @@ from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
-from swarmpy.node import addresses
+from swarmpy.node import addresses, reconnect
 from swarmpy.node.address_monitor import AddressMonitor, NodeAddress
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.leader_client import LeaderClient
@@ -27,7 +27,8 @@ from swarmpy.node.renewal import CertificateRenewer
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
-from swarmpy.ports import Body, ControlPlane, RaftRole, RpcTransport, TransportError
+from swarmpy.ports import Body, ControlPlane, RaftRole, ReplicatedLog, RpcTransport, TransportError
+from swarmpy.state import serialization
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -272,21 +273,49 @@ class ClusterMember:
             raise Unavailable("this node is not a manager")
         await self._manager.force_new_cluster()
 
+    async def seed_log(self, state: ClusterState) -> None:
+        """Write a Raft log that begins with `state`, before `start`. Raises OSError or ValueError."""
+        log = self._make_log(Store(), bootstrap=False)
+        try:
+            image = await self._deps.disk.run_blocking(lambda: serialization.save(state))
+            await log.seed(state.version, image)
+        finally:
+            await log.stop()
+
+    async def reconnect(self, address: str, *, force: bool) -> None:
+        """Verify the manager at `address`, then persist and use its list of managers. Raises ClusterError."""
+        must_keep_role = self.record.node_id if self.record.has_log and not force else ""
+        managers = await reconnect.find_managers(self._transport, address, must_keep_role)
+        try:
+            await self._records.update(managers=managers)
+        except OSError as error:
+            raise Unavailable(f"cannot save the manager's address: {error}") from None
+        await self._agent.reconnect(list(managers))
+        logger.info("manager addresses replaced: managers=%s", ",".join(at for _, at in managers))
+
+    @property
+    def connected(self) -> bool:
+        """Whether the agent has a session with the leader."""
+        return self._agent.connected
+
     # ---- manager
 
-    async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
-        store = Store()
-        store.watch(self._on_state_change)
-        member_id, address = self._raft_member.id, self._address_monitor.current
-        log = self._deps.make_log(
-            member_id,
-            address.advertise,
+    def _make_log(self, store: Store, *, bootstrap: bool) -> ReplicatedLog:
+        return self._deps.make_log(
+            self._raft_member.id,
+            self._address_monitor.current.advertise,
             self._transport,
             store,
             self._encryptor,
             bootstrap=bootstrap,
             on_empty_log=self._check_log_not_lost,
         )
+
+    async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
+        store = Store()
+        store.watch(self._on_state_change)
+        member_id, address = self._raft_member.id, self._address_monitor.current
+        log = self._make_log(store, bootstrap=bootstrap)
         manager = Manager(
             member_id,
             lambda: self._address_monitor.current.advertise,
@@ -333,10 +362,11 @@ class ClusterMember:
 
     async def _call_leader(self, method: str, body: Body, *, timeout: float = 10.0) -> Body:
         """Call the leader. A local leader is called directly, which works even without a valid
-        certificate.
+        certificate. If this node has been made a worker, a local leader is that of a superseded log epoch.
         """
-        if self._manager is not None and self._manager.log.status().role is RaftRole.LEADER:
-            return await self._manager.leader.call(method, body)
+        manager = self._manager if self._role == "manager" else None
+        if manager is not None and manager.log.status().role is RaftRole.LEADER:
+            return await manager.leader.call(method, body)
         return await self._leader.call(method, body, timeout=timeout)
 
     # ---- cluster updates

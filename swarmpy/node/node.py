@@ -12,7 +12,7 @@ from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable, error_from_name
 from swarmpy.model.objects import StandaloneContainer
-from swarmpy.node import addresses, bootstrap, preflight, record
+from swarmpy.node import addresses, bootstrap, preflight, reconnect, record, restore
 from swarmpy.node.address_monitor import NodeAddress
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.join import request_admission
@@ -30,8 +30,10 @@ from swarmpy.ports import (
     NodeView,
     RaftError,
     RemoteError,
+    RestoreRequest,
     TransportError,
 )
+from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
 
@@ -186,6 +188,40 @@ class Node:
             raise Unavailable(JOIN_ABORTED)
         self._join_task.result()
 
+    async def restore(self, request: RestoreRequest) -> tuple[str, str]:
+        """Become the only manager of a cluster from a backup. Returns this node's ID and its HOST:PORT."""
+        async with self._lock:
+            self._require_not_in_swarm()
+            engine_info = await self._check_engine()
+            restored = await restore.prepare(self._deps, request, _hostname(engine_info))
+            membership = restored.record
+            await preflight.check_disk(self._deps)
+            if reason := await preflight.manager_blocker(self._deps, membership.listen):
+                raise FailedPrecondition(reason)
+            try:
+                await self._start_member(
+                    membership, restored.identity, engine_info, bootstrap=False, seed=restored.state
+                )
+                await self._require_control().read_state()  # waits for the election
+            except BaseException:
+                await self._abort_membership()
+                raise
+            self._on_change()
+            return membership.node_id, membership.advertise
+
+    async def reconnect(self, address: str, *, force: bool = False) -> None:
+        """Use the manager at `address` from now on, and wait for a session with its leader."""
+        async with self._lock:
+            member = self._member
+            if member is None:
+                raise Unavailable(self._error or "This node is not part of a swarm: use 'swarmpy join'")
+            await member.reconnect(address, force=force)
+        deadline = self._deps.clock.monotonic() + reconnect.SESSION_TIMEOUT
+        while not member.connected:
+            if self._member is not member or self._deps.clock.monotonic() > deadline:
+                raise Unavailable(self.view().error or reconnect.NO_SESSION.format(address=address))
+            await asyncio.sleep(reconnect.POLL_INTERVAL)
+
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
         """Attach a local standalone container to cluster networks."""
         return await self._require_standalones().attach(request)
@@ -315,8 +351,9 @@ class Node:
         engine_info: Mapping[str, Any],
         *,
         bootstrap: bool,
+        seed: ClusterState | None = None,
     ) -> None:
-        """Persist the membership and start the member."""
+        """Persist the membership and start the member. With `seed`, its Raft log begins with that state."""
         try:
             encryptor = self._deps.make_encryptor(create=True)
             self._member = ClusterMember(
@@ -329,15 +366,22 @@ class Node:
                 self._on_duplicate,
             )
             identity.save(self._deps.disk, encryptor)
-            record.save(self._deps.disk, membership)
+            if seed is None:
+                record.save(self._deps.disk, membership)
+            else:
+                with record.saved_last(self._deps.disk, membership):
+                    await self._member.seed_log(seed)
             await self._member.start(engine_info, bootstrap=bootstrap)
         except (OSError, ValueError, TransportError) as error:
             raise Unavailable(f"cannot start this node as a cluster member: {error}") from error
 
     async def _submit_init(self, command: InitCluster) -> None:
+        await self._require_control().submit(command)
+
+    def _require_control(self) -> ControlPlane:
         if self._member is None or self._member.control is None:
             raise Unavailable("the first manager did not start; see the daemon's log")
-        await self._member.control.submit(command)
+        return self._member.control
 
     async def _force_new_cluster(self) -> str:
         if self._member is None or not self._member.is_manager:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -88,6 +90,17 @@ def save(disk: Disk, record: MembershipRecord) -> None:
     disk.mkdir("")
     text = msgspec.json.encode(record)
     disk.replace(FILE, msgspec.json.encode(_Envelope(msgspec.Raw(text), zlib.crc32(text))))
+
+
+@contextmanager
+def saved_last(disk: Disk, record: MembershipRecord) -> Iterator[None]:
+    """Save the record after the block, which writes a Raft log. After a crash in between, the node is not in
+    a cluster, and the files count as leftovers.
+    """
+    disk.replace(LEFT_FILE, b"")
+    yield
+    save(disk, record)
+    disk.unlink(LEFT_FILE)
 
 
 @dataclass

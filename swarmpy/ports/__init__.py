@@ -36,6 +36,7 @@ from swarmpy.ports.cluster import (
     LocalNode,
     ManagersView,
     NodeView,
+    RestoreRequest,
     TaskLogFrame,
 )
 from swarmpy.ports.engine import (
@@ -164,6 +165,7 @@ __all__ = [
     "RemoteError",
     "ReplicatedLog",
     "ReplyCallback",
+    "RestoreRequest",
     "Return",
     "RoutingMesh",
     "RpcTransport",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from swarmpy.model.commands import AnyCommand, Result
@@ -138,6 +138,22 @@ class JoinRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class RestoreRequest:
+    """A request to restore `state`, from a backup. Addresses are as in `InitRequest`.
+
+    `grace` is how long (ns) workers have to reconnect. `force` skips the check that no old manager runs.
+    """
+
+    state: ClusterState = field(repr=False)
+    grace: int
+    listen_address: str = "0.0.0.0:2377"
+    advertise_address: str = ""
+    data_path_address: str = ""
+    availability: str = "active"
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class NodeView:
     """This node's current status. `state` is inactive, pending, active, error or locked."""
 
@@ -183,6 +199,15 @@ class LocalNode(Protocol):
     async def join(self, request: JoinRequest) -> None:
         """Join a cluster and wait until the node is a member. After 20 s, the join continues in the
         background.
+        """
+
+    async def restore(self, request: RestoreRequest) -> tuple[str, str]:
+        """Become the only manager of a cluster from a backup. Returns this node's ID and its HOST:PORT."""
+
+    async def reconnect(self, address: str, *, force: bool = False) -> None:
+        """Use the manager at `address` from now on, and wait for a session with its leader.
+
+        With `force`, a manager accepts a cluster in which it is a worker.
         """
 
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:

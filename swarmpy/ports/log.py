@@ -135,8 +135,8 @@ class ReplicatedLog(Protocol):
 
     @property
     def epoch(self) -> int | None:
-        """The log epoch: 0, or a random number after `force_new_cluster`, since other members may continue
-        the old history. None if the log is stopped or a new member has not yet seen itself in the log.
+        """The log epoch: 0, or a random number after `force_new_cluster` or `seed`, since other members may
+        continue the old history. None if the log is stopped or a new member has not yet seen itself in it.
         """
 
     async def start(self) -> None:
@@ -191,4 +191,10 @@ class ReplicatedLog(Protocol):
         """Make this member the only one, keeping its on-disk state, after permanent loss of quorum.
 
         The log must be stopped. Raises RaftError if there is nothing to recover.
+        """
+
+    async def seed(self, index: int, snapshot: SnapshotData) -> None:
+        """Write a log that begins with `snapshot` at `index`, in a new epoch, with only this member.
+
+        The log must be stopped. Raises OSError, or ValueError if the disk already has a log.
         """

@@ -41,6 +41,7 @@ from swarmpy.ports import (
     LogQuery,
     ManagersView,
     NodeView,
+    RestoreRequest,
     TaskLogFrame,
 )
 from swarmpy.state.changes import Change, Put
@@ -274,6 +275,13 @@ class FakeLocal:
     async def join(self, request: JoinRequest) -> None:
         self._call(request)
         self.shown = NodeView(state="active", node_id="node2".ljust(25, "0"))
+
+    async def restore(self, request: RestoreRequest) -> tuple[str, str]:
+        self._call(request)
+        return "node3".ljust(25, "0"), "10.0.0.3:2377"
+
+    async def reconnect(self, address: str, *, force: bool = False) -> None:
+        self._call((address, force))
 
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, dict[str, LocalNetwork]]:
         control = self.control_plane

@@ -6,6 +6,7 @@ of any accepted input; any other exception is a failure.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import math
 import shlex
@@ -29,6 +30,7 @@ from swarmpy.adapters.raft.storage.store import replay
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
+from swarmpy.api import backup_file
 from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
 from swarmpy.api.context import parse_version
@@ -47,14 +49,16 @@ from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import codec, messages
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
-from swarmpy.pki import ca, certs, identity, tokens
+from swarmpy.pki import backup, ca, certs, identity, tokens
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
 from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
+from swarmpy.state.snapshot import ClusterState
 from tests.fuzz.bytes_ import (
     BODIES,
     JSON_BYTES,
@@ -98,6 +102,27 @@ def is_plain(value: Any) -> bool:
     if isinstance(value, dict):
         return all(is_plain(key) and is_plain(item) for key, item in value.items())
     return type(value) in PLAIN_TYPES
+
+
+# ---- backups
+
+_BACKUP_TEXT = bytes(
+    backup_file.encode(ClusterState(cluster=Cluster(id="c")), backup_file.Manifest(1, "0.2.0"))
+)
+_BACKUP = bytes(backup.encrypt(_BACKUP_TEXT, "passphrase", bytes(32), backup.Cost(1, 1, 1)))
+
+
+@target(corrupted(_BACKUP) | corrupted(_BACKUP[:-32]).map(lambda body: body + hashlib.sha256(body).digest()))
+def backup_files(data: bytes) -> None:
+    """Only the original opens, even if the checksum was made to match."""
+    with suppress(backup.BackupError):
+        assert (backup.decrypt(data, "passphrase"), data) == (_BACKUP_TEXT, _BACKUP)
+
+
+@target(corrupted(_BACKUP_TEXT) | st.binary(max_size=40))
+def backup_plaintexts(data: bytes) -> None:
+    with suppress(backup.BackupError):
+        assert backup_file.decode(data).state.cluster is not None
 
 
 # ---- RPC transport

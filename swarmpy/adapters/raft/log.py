@@ -12,10 +12,10 @@ from swarmpy.adapters.raft.consensus.core import ApplyFailed, Core, Proposal
 from swarmpy.adapters.raft.consensus.pinned import FAIL_REASON, CoreEnvironment, raft_node
 from swarmpy.adapters.raft.consensus.state import LEADER
 from swarmpy.adapters.raft.driver import Driver
-from swarmpy.adapters.raft.entries import REGULAR, Membership
+from swarmpy.adapters.raft.entries import NO_OP, REGULAR, Membership
 from swarmpy.adapters.raft.errors import ApplyError, DiskError, MembershipError
 from swarmpy.adapters.raft.settings import RaftSettings
-from swarmpy.adapters.raft.storage.journal import Journal
+from swarmpy.adapters.raft.storage.journal import Journal, LogImage
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import LogStore, initial_image
 from swarmpy.adapters.raft.transport import PeerTransport
@@ -185,6 +185,19 @@ class RaftLog:
                 "nothing to recover: this manager has no Raft log; initialize a new cluster"
             )
         image = recovered.with_only(RaftMember(self.self_id, self.address), self._entropy)
+        await self._disks[0].run_blocking(lambda: store.create(image))
+
+    async def seed(self, index: int, snapshot: SnapshotData) -> None:
+        """Write a new single-member log that begins with `snapshot`; see `ReplicatedLog`."""
+        if self._driver is not None:
+            raise RuntimeError("stop the Raft log before seeding it")
+        store = self._new_store()
+        if not (await self._disks[0].run_blocking(store.open)).fresh:
+            raise ValueError("the state directory already has a Raft log")
+        membership = Membership().with_only(RaftMember(self.self_id, self.address), self._entropy)
+        first = Snapshot(index, 1, membership, snapshot)
+        await self._disks[1].run_blocking(lambda: store.save_snapshot(index, first.to_blob()))
+        image = LogImage(first.term, None, ((NO_OP, index, first.term),), index)
         await self._disks[0].run_blocking(lambda: store.create(image))
 
     # -------------------------------------------------- status

@@ -219,6 +219,11 @@ class Worker:
         self._unsaved = True
         self._trigger.wake()
 
+    async def save_now(self) -> None:
+        """Write the journal. If that fails, it is retried like any other write."""
+        self.save_soon()
+        await self._save()
+
     # ------------------------------------------------------------ reconciliation loop
 
     async def run(self) -> None:

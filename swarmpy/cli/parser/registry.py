@@ -27,6 +27,8 @@ TOP_LEVEL = {
     "join": ("Join this node to a cluster", "swarmpy.cli.commands.swarm.table"),
     "join-token": ("Display or rotate join tokens", "swarmpy.cli.commands.swarm.table"),
     "leave": ("Leave the cluster", "swarmpy.cli.commands.swarm.table"),
+    "backup": ("Write an encrypted backup of the cluster state", "swarmpy.cli.commands.backup.table"),
+    "restore": ("Restore a cluster from a backup", "swarmpy.cli.commands.backup.table"),
     "info": ("Display information about this node and its cluster", "swarmpy.cli.commands.system.table"),
     "explain": (
         "Explain the placement of a task or service, or why it is not running",

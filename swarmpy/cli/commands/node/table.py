@@ -90,6 +90,14 @@ GROUP = CommandGroup(
             completes="node",
         ),
         Command(
+            "reconnect",
+            "Point this node at a manager's new address, keeping its containers",
+            "swarmpy.cli.commands.backup.handlers:reconnect",
+            args="HOST:PORT",
+            count=(1, 1),
+            flags=(Flag("force", BOOL, "On a former manager, become a worker and delete the Raft log"),),
+        ),
+        Command(
             "rm",
             "Remove one or more nodes from the swarm",
             "swarmpy.cli.commands.node.handlers:remove",

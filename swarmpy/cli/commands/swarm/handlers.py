@@ -28,14 +28,14 @@ def _availability(parsed: ParsedArgs) -> str:
     return value
 
 
-def _listen_address(parsed: ParsedArgs) -> str:
+def listen_address(parsed: ParsedArgs) -> str:
     """Return the listen address, adding the default port if it has none."""
     text = parsed.get_str("listen-addr") or f"0.0.0.0:{DEFAULT_PORT}"
     bare = text.rpartition("]")[2]
     return text if ":" in bare else f"{text}:{DEFAULT_PORT}"
 
 
-def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
+def connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     """Return a client for the daemon, starting the daemon if it is on this machine and not running."""
     if is_remote(parsed.host):
         return Client(parsed.host)
@@ -51,7 +51,8 @@ def _connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     return client
 
 
-def _report_interrupted(action: str) -> int:
+def report_interrupted(action: str) -> int:
+    """Warn that the daemon may still carry out `action`, and return the exit code."""
     warn(f"\nInterrupted: the daemon may still {action}; run `swarmpy info` to check its state.")
     return EXIT_INTERRUPTED
 
@@ -65,7 +66,7 @@ def init(parsed: ParsedArgs) -> int:
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
     body = {
-        "ListenAddr": _listen_address(parsed),
+        "ListenAddr": listen_address(parsed),
         "AdvertiseAddr": parsed.get_str("advertise-addr"),
         "DataPathAddr": parsed.get_str("data-path-addr"),
         "DataPathPort": parsed.values.get("data-path-port", 0),
@@ -76,11 +77,11 @@ def init(parsed: ParsedArgs) -> int:
         "Availability": availability,
         "Spec": spec,
     }
-    client = _connect_or_start_daemon(parsed)
+    client = connect_or_start_daemon(parsed)
     try:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
-        return _report_interrupted("create the cluster")
+        return report_interrupted("create the cluster")
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
@@ -113,19 +114,19 @@ def _print_join_command(client: Client, node: str, role: str) -> None:
 def join(parsed: ParsedArgs) -> int:
     """Join a cluster."""
     body = {
-        "ListenAddr": _listen_address(parsed),
+        "ListenAddr": listen_address(parsed),
         "AdvertiseAddr": parsed.get_str("advertise-addr"),
         "DataPathAddr": parsed.get_str("data-path-addr"),
         "RemoteAddrs": [parsed.args[0]],
         "JoinToken": parsed.get_str("token"),
         "Availability": _availability(parsed),
     }
-    client = _connect_or_start_daemon(parsed)
+    client = connect_or_start_daemon(parsed)
     try:
         client.call("POST", "/swarm/join", body)
         role = "manager" if client.get("/info")["Swarm"].get("ControlAvailable") else "worker"
     except KeyboardInterrupt:
-        return _report_interrupted("join the cluster")
+        return report_interrupted("join the cluster")
     echo(f"This node joined a swarm as a {role}.")
     return 0
 
@@ -165,7 +166,7 @@ def leave(parsed: ParsedArgs) -> int:
     try:
         client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:
-        return _report_interrupted("leave the cluster")
+        return report_interrupted("leave the cluster")
     echo("Node left the swarm.")
     return 0
 

@@ -6,15 +6,15 @@ import json
 import os
 import struct
 import sys
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import nullcontext
 from typing import BinaryIO
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.volume.handlers import volume_path
 from swarmpy.cli.commands.volume.progress import Progress
 from swarmpy.cli.format.output import echo
+from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
@@ -69,39 +69,11 @@ def split_frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
             del buffer[:end]
 
 
-@contextmanager
-def _output(path: str) -> Iterator[BinaryIO]:
-    """Open the export's destination. A regular file gets its name only once it is complete and on disk."""
-    if path == "-":
-        if sys.stdout.isatty():
-            raise CommandError("cannot write an archive to a terminal: redirect stdout, or name a file")
-        yield sys.stdout.buffer
-        return
-    if os.path.exists(path) and not os.path.isfile(path):  # a device or a pipe
-        with open(path, "wb") as special:
-            yield special
-        return
-    directory, name = os.path.split(os.path.realpath(path))
-    partial = ""
-    try:
-        descriptor, partial = tempfile.mkstemp(".partial", f".{name}.", directory)
-        with open(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(descriptor)
-        os.replace(partial, os.path.join(directory, name))
-    except OSError as error:
-        raise CommandError(f"cannot write {path}: {error.strerror}") from None
-    finally:
-        with suppress(FileNotFoundError):
-            os.unlink(partial)
-
-
 def export(parsed: ParsedArgs) -> int:
     """Write a volume to a tar archive."""
     name, destination = parsed.args
     path, headers = f"{volume_path(name)}/export", {"Accept": MULTIPLEXED}
-    with _output(destination) as file, Progress(quiet=parsed.get_bool("quiet")) as progress:
+    with open_output(destination) as file, Progress(quiet=parsed.get_bool("quiet")) as progress:
         chunks = Client(parsed.host).stream(path, _query(parsed, "stop"), method="POST", headers=headers)
         for kind, payload in split_frames(chunks):
             if kind == _ARCHIVE_FRAME:

@@ -1,0 +1,178 @@
+"""Disaster recovery endpoints: backup, restore, and pointing a node at a manager's new address."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import backup_file, render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit
+from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.model.kinds import CONFIG, NETWORK, SECRET, SERVICE
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.specs import SECOND, normalize_keys
+from swarmpy.pki.backup import CHUNK_BYTES, SALT_BYTES, BackupError
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.restore import DEFAULT_GRACE, MAX_GRACE
+from swarmpy.ports import RestoreRequest
+
+T = TypeVar("T")
+
+PASSPHRASE_HEADER = "X-Swarmpy-Passphrase"  # noqa: S105  a header's name
+MIN_PASSPHRASE_LENGTH = 8
+MAX_BACKUP_BYTES = 1 << 30
+ALREADY_MEMBER = (
+    "This node is already part of a swarm. Restore on a machine that is not, or run 'swarmpy leave' first. "
+    "To only check the backup, use --dry-run."
+)
+
+
+class _ReconnectBody(msgspec.Struct, frozen=True, rename="pascal"):
+    address: str = ""
+    force: bool = False
+
+
+class BackupApi:
+    """Handlers for /swarmpy/v1/backup, /restore and /reconnect."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+        self._lock = asyncio.Lock()
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [
+            ("POST", "/swarmpy/v1/backup", self.backup),
+            ("POST", "/swarmpy/v1/restore", self.restore),
+            ("POST", "/swarmpy/v1/reconnect", self.reconnect),
+        ]
+
+    async def backup(self, request: web.Request) -> web.StreamResponse:
+        """Respond with an encrypted backup of the cluster state, taken with one linearizable read."""
+        passphrase = _passphrase(request)
+        if len(passphrase) < MIN_PASSPHRASE_LENGTH:
+            raise HttpError(
+                400, f"the passphrase is too short: use at least {MIN_PASSPHRASE_LENGTH} characters"
+            )
+        state = await self._context.control().read_state()
+        require_cluster(state)
+        now, salt = self._context.clock.now(), self._context.entropy.token(SALT_BYTES)
+        data = await shielded(self._in_thread(lambda: backup_file.write(state, now, passphrase, salt)))
+        await audit(request, "backup taken", index=state.version, bytes=len(data))
+        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+        response.content_length = len(data)
+        await response.prepare(request)
+        for start in range(0, len(data), CHUNK_BYTES):
+            await response.write(data[start : start + CHUNK_BYTES])
+        return response
+
+    async def restore(self, request: web.Request) -> web.Response:
+        """Open the backup in the body and, unless this is a dry run, become the manager of its cluster."""
+        passphrase, query, local = _passphrase(request), request.query, self._context.local
+        dry_run, force = body.strict_flag(request, "dry_run"), body.strict_flag(request, "force")
+        grace = _grace(query.get("grace_period", ""))
+        if not dry_run and local.view().state != "inactive":
+            raise HttpError(503, ALREADY_MEMBER)
+        data = await _read_backup(request)
+        try:
+            opened = await shielded(self._in_thread(lambda: backup_file.read(data, passphrase)))
+        except BackupError as error:
+            raise HttpError(400, str(error)) from None
+        source = {"cluster": require_cluster(opened.state).id, "index": opened.state.version}
+        if dry_run:
+            await audit(request, "backup verified", **source)
+            return render.json_response({"backup": _summary(opened), "manager": None})
+        restore_request = RestoreRequest(
+            state=opened.state,
+            listen_address=query.get("listen_addr", ""),
+            advertise_address=query.get("advertise_addr", ""),
+            data_path_address=query.get("data_path_addr", ""),
+            availability=query.get("availability") or "active",
+            grace=grace,
+            force=force,
+        )
+        with plain_errors():
+            node_id, address = await shielded(local.restore(restore_request))
+        await audit(request, "cluster restored", **source)
+        manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
+        return render.json_response({"backup": _summary(opened), "manager": manager})
+
+    async def reconnect(self, request: web.Request) -> web.Response:
+        """Point this node at a manager, and respond once it has a session with the leader."""
+        raw = normalize_keys(_ReconnectBody, await body.read_required_object(request))
+        params = body.convert(_ReconnectBody, raw)
+        if not params.address.strip():
+            raise HttpError(400, "a manager's address is required: give it as HOST:PORT")
+        with plain_errors():
+            await shielded(self._context.local.reconnect(params.address, force=params.force))
+        await audit(request, "node reconnected", manager=params.address)
+        managers = self._context.local.view().managers
+        return render.json_response({"managers": [{"id": key, "address": at} for key, at in managers]})
+
+    async def _in_thread(self, job: Callable[[], T]) -> T:
+        """Run one job at a time, because each needs the memory for scrypt and a copy of the state."""
+        async with self._lock:
+            return await asyncio.to_thread(job)
+
+
+def _passphrase(request: web.Request) -> str:
+    try:
+        passphrase = base64.b64decode(request.headers.get(PASSPHRASE_HEADER, ""), validate=True).decode()
+    except ValueError:
+        passphrase = ""
+    if not passphrase:
+        raise HttpError(400, f"the {PASSPHRASE_HEADER} header must hold a UTF-8 passphrase in base64")
+    return passphrase
+
+
+def _grace(text: str) -> int:
+    """Parse a grace period in seconds, and return it in ns."""
+    if not text:
+        return DEFAULT_GRACE
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) * SECOND <= MAX_GRACE):
+        raise HttpError(
+            400, f"invalid grace period {text[:32]!r}: use 0 to {MAX_GRACE // SECOND} seconds (7 days)"
+        )
+    return int(text) * SECOND
+
+
+async def _read_backup(request: web.Request) -> bytearray:
+    data = bytearray()
+    async for chunk in request.content.iter_any():
+        data += chunk
+        if len(data) > MAX_BACKUP_BYTES:
+            raise HttpError(413, f"the file is too large for a backup: over {MAX_BACKUP_BYTES >> 20} MiB")
+    return data
+
+
+def _summary(opened: backup_file.Backup) -> render.Json:
+    """Describe a backup by the names of its objects, without their content."""
+    state = opened.state
+    return {
+        "created_at": render.timestamp(opened.manifest.created_at),
+        "version": opened.manifest.swarmpy_version,
+        "cluster": require_cluster(state).id,
+        "index": state.version,
+        "nodes": [
+            {
+                "id": node.id,
+                "name": node.hostname,
+                "role": node.role.api_name,
+                "address": node.status.address,
+                "down": node.status.state is NodeState.DOWN,
+            }
+            for node in sorted(state.nodes, key=lambda item: item.hostname)
+        ],
+        "services": sorted(item.name for item in state.listed(SERVICE)),
+        "networks": sorted(item.name for item in state.listed(NETWORK)),
+        "secrets": sorted(item.name for item in state.listed(SECRET)),
+        "configs": sorted(item.name for item in state.listed(CONFIG)),
+        "volumes": sorted({item.name for item in state.volumes}),
+    }

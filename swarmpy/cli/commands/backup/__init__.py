@@ -1,0 +1,1 @@
+"""`swarmpy backup` and `swarmpy restore`."""

@@ -1,0 +1,110 @@
+"""Prepares a restore: the new manager's identity and first state, and a check that the old ones are gone.
+
+Nothing here writes to the disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from swarmpy.model.commands import JoinNode
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.ids import random_id
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import Cluster, Node
+from swarmpy.node import addresses
+from swarmpy.node.dependencies import NodeDependencies
+from swarmpy.node.record import MembershipRecord
+from swarmpy.pki.authorization import RevocationList
+from swarmpy.pki.ca import CertificateAuthority
+from swarmpy.pki.errors import PkiError
+from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.restore import restore
+from swarmpy.ports import RemoteError, RestoreRequest, TransportError
+from swarmpy.state.snapshot import ClusterState
+
+PROBE_TIMEOUT = 3.0
+"""Seconds within which a manager from the backup must respond to count as running."""
+STILL_RUNNING = (
+    "manager {name} of this cluster is still running at {address}, and restoring would create a second "
+    "cluster with older state. If it has lost its quorum, run 'swarmpy init --force-new-cluster' there. To "
+    "go back to the backup, stop the daemon on every old manager first, or use --force"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredCluster:
+    """What the restored cluster's manager starts with."""
+
+    record: MembershipRecord
+    identity: NodeIdentity
+    state: ClusterState
+
+
+async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str) -> RestoredCluster:
+    """Make this machine a new manager in the backup's state. Raises ClusterError."""
+    listening = addresses.resolve_listen(request.listen_address, deps.interfaces)
+    advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
+    cluster, node_id = require_cluster(request.state), random_id(deps.entropy.token)
+    identity, address = _issue_identity(cluster, node_id, deps.clock.now()), addresses.join(*advertised)
+    manager = JoinNode(
+        id=node_id,
+        role=Role.MANAGER,
+        address=advertised[0],
+        certificate=identity.cert_pem.decode(),
+        hostname=hostname,
+        availability=request.availability,
+        data_address=addresses.resolve_data_path(request.data_path_address, deps.interfaces),
+        listen_port=listening[1],
+        feature_level=FEATURE_LEVEL,
+    )
+    state = restore(deps.clock.now(), request.state, manager, address, request.grace)
+    if not request.force:
+        await _require_managers_gone(deps, request.state, identity)
+    record = MembershipRecord(
+        node_id=node_id,
+        cluster_id=cluster.id,
+        listen=addresses.join(*listening),
+        advertise=address,
+        advertise_is_local=deps.has_address(advertised[0]),
+        managers=((node_id, address),),
+    )
+    return RestoredCluster(record, identity, state)
+
+
+def _issue_identity(cluster: Cluster, node_id: str, now: int) -> NodeIdentity:
+    key, csr = make_key_and_csr()
+    try:
+        authority = CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode())
+        certificate = authority.issue(csr, node_id, "manager", cluster.id, now, cluster.view.certificate_ns)
+        identity = NodeIdentity(certificate, key, cluster.root_cert.encode())
+        identity.check(now)
+    except PkiError as error:
+        raise InvalidArgument(
+            f"the backup's CA cannot issue a valid certificate ({error}): check this machine's clock"
+        ) from None
+    return identity
+
+
+async def _require_managers_gone(deps: NodeDependencies, state: ClusterState, identity: NodeIdentity) -> None:
+    """Raise FailedPrecondition if a manager of the cluster responds at an address from the backup."""
+    transport = deps.make_transport(IdentityHolder(identity), RevocationList())
+
+    async def responds(node: Node) -> bool:
+        try:
+            await transport.call(node.manager_address, "cluster.managers", {}, timeout=PROBE_TIMEOUT)
+        except (TransportError, RemoteError):
+            return False
+        return True
+
+    managers = [node for node in state.nodes if node.manager_address]
+    try:
+        results = await asyncio.gather(*map(responds, managers))
+    finally:
+        await transport.stop()
+    for node, running in zip(managers, results, strict=True):
+        if running:
+            raise FailedPrecondition(STILL_RUNNING.format(name=node.hostname, address=node.manager_address))

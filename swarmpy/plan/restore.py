@@ -1,0 +1,83 @@
+"""Turns the cluster state in a backup into the first state of the restored, one-manager cluster."""
+
+from __future__ import annotations
+
+import json
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import JoinNode, SetRole
+from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.objects import KeyRing, Node, NodeStatus
+from swarmpy.model.specs import SECOND, compact_json
+from swarmpy.plan.admission import node as nodes
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
+from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import ClusterState
+
+DEFAULT_GRACE = 3600 * SECOND
+MAX_GRACE = 7 * 24 * 3600 * SECOND
+"""How long (ns) workers have to reconnect before they are marked down: the default and the maximum."""
+INDEX_GAP = 1_000_000_000
+"""Raft indexes that are skipped, plus one per millisecond since the backup. Object versions and task IDs
+derive from the index, and those of the lost history or of an earlier restore must not be used again.
+"""
+MESSAGE_LOST = "was a manager before the cluster was restored"
+
+
+def restore(
+    now: int, state: ClusterState, manager: JoinNode, manager_address: str, grace: int
+) -> ClusterState:
+    """Return the restored state, whose version is the index at which the new Raft log begins.
+
+    Raises ClusterError if `manager` could not have joined this cluster, for example because of its address.
+    """
+    now = max(now, state.at)
+    index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
+    cluster = require_cluster(state)
+    changes = [
+        Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),
+        *(Put(_as_worker(now, node, grace)) for node in state.nodes),
+    ]
+    state = state.with_changes(changes, index, now)
+    state = state.with_changes(nodes.join(now, state, manager)[0], index, now)
+    member = SetRole(node=manager.id, role=Role.MANAGER, manager_address=manager_address)
+    return state.with_changes(nodes.set_role(now, state, member)[0], index, now)
+
+
+def _as_worker(now: int, node: Node, grace: int) -> Node:
+    """Return the node as a worker. Its role is assigned afresh, to override any change since the backup.
+
+    Former managers are down, so that their tasks are replaced. Workers keep their tasks for `grace`. For a
+    node that was down already, the time until its tasks are orphaned starts again.
+    """
+    status = NodeStatus(state=NodeState.DOWN, address=node.status.address, since=now)
+    if node.status.state is NodeState.DOWN:
+        status = replace(status, message=node.status.message)
+    elif node.role is Role.MANAGER:
+        status = replace(status, message=MESSAGE_LOST)
+    else:
+        status = replace(status, state=NodeState.UNKNOWN, grace_until=now + grace)
+    return replace(
+        node,
+        spec=compact_json({**json.loads(node.spec), "Role": "worker"}),
+        role=Role.WORKER,
+        role_requested_at=now,
+        role_version=now,
+        manager_address="",
+        status=status,
+    )
+
+
+def _catch_up(now: int, ring: KeyRing) -> KeyRing:
+    """Repeat the IPsec key rotations since the backup, and postpone the next one by a full period.
+
+    Rotation is deterministic, so this yields the keys that the workers hold, or those one rotation later if
+    the managers were lost less than a period ago. Nodes one rotation apart can decrypt each other's traffic.
+    """
+    if not ring.keys:
+        return ring
+    for _ in range((now - ring.since) // ROTATION_PERIOD_NS):
+        ring = rotate(ring, now)
+    return replace(ring, since=now)

@@ -1,0 +1,263 @@
+"""Restoring a backup on a new machine, and pointing nodes at a manager's new address."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+import pytest
+
+from swarmpy.adapters.raft import RaftLog
+from swarmpy.model.commands import CreateService, UpdateNode
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.specs import SECOND
+from swarmpy.node import record
+from swarmpy.node.node import Node
+from swarmpy.ports import RaftRole, RestoreRequest
+from swarmpy.sim.fakes.dependencies import SimDependencies
+from swarmpy.sim.fakes.environment import SimMachine
+from swarmpy.state import invariants
+from swarmpy.state.snapshot import ClusterState
+from tests.sim.scenarios.test_membership import roles, running_tasks, until
+from tests.sim.scenarios.test_two_clusters import SplitBrain, run_scenario
+
+pytestmark = pytest.mark.slow
+
+GRACE = 100
+
+
+class Disaster:
+    """A cluster of m1 to m3, w1 and w2 with one task each, its backup, and the spare machine `new`."""
+
+    backup: ClusterState
+
+    def __init__(self, split: SplitBrain) -> None:
+        self.cluster, self.machines = split.cluster, split.machines
+        self.new = self.cluster.sim.add_machine("new", "192.168.2.1", self._idle, "manager")
+
+    async def _idle(self, machine: SimMachine) -> None:
+        node = Node(SimDependencies(machine, self.cluster.settings, lambda *_: None))
+        machine.program_state["node"] = node
+        await node.start()
+        await asyncio.Event().wait()
+
+    def node(self, name: str) -> Any:
+        return self.machines[name].program_state["node"]
+
+    def state(self, name: str = "new") -> ClusterState:
+        state = self.cluster.state_of(self.machines[name])
+        assert state is not None
+        return state
+
+    def status(self, name: str, via: str = "new") -> NodeState:
+        return next(item.status.state for item in self.state(via).nodes if item.hostname == name)
+
+    def containers(self, *names: str) -> set[str]:
+        found = (item for name in names for item in self.machines[name].dockerd.all_containers)
+        return {item.id for item in found if item.state == "running"}
+
+    def destroy(self, *names: str) -> None:
+        for name in names or ("m1", "m2", "m3"):
+            self.machines[name].auto_restart = False
+            self.machines[name].kill(power=True)
+
+    async def restart(self, name: str) -> None:
+        self.machines[name].kill()
+        self.machines[name].start()
+        await asyncio.sleep(3)
+
+    async def on(self, name: str, work: Coroutine[Any, Any, Any]) -> str:
+        """Run `work` on the machine, and return its error message or ""."""
+        try:
+            await self.cluster.sim.loop.spawn(self.machines[name].process, work)
+        except ClusterError as error:
+            return error.message
+        return ""
+
+    async def restore(self, *, force: bool = False) -> str:
+        request = RestoreRequest(self.backup, GRACE * SECOND, listen_address=self.new.address, force=force)
+        return await self.on("new", self.node("new").restore(request))
+
+    async def reconnect(self, name: str, to: str = "new", *, force: bool = False) -> str:
+        return await self.on(name, self.node(name).reconnect(self.machines[to].address, force=force))
+
+    async def set_role(self, name: str, role: str, via: str) -> None:
+        node = self.state(via).nodes[self.node(name).view().node_id]
+        spec = json.dumps({**json.loads(node.spec), "Role": role})
+        command = UpdateNode(node=node.id, version=node.version, spec=spec)
+        assert not await self.on(via, self.node(via).control.submit(command))
+
+    async def wait_running(self, count: int) -> None:
+        def running() -> int:
+            return sum(task.status.state is task.desired is TaskState.RUNNING for task in self.state().tasks)
+
+        await until(self.cluster, lambda: running() == count, 60)
+
+
+def run(scene: Callable[[Disaster], Awaitable[None]]) -> None:
+    async def main(split: SplitBrain) -> None:
+        split.cluster.sim.loop.after_callback = lambda *_: None  # the Raft checker expects one history
+        disaster = Disaster(split)
+        disaster.new.start()
+        await running_tasks(split.cluster, 5)
+        disaster.backup = split.cluster.latest
+        await scene(disaster)
+
+    run_scenario(main, workers=2)
+
+
+def test_workers_keep_their_containers_until_the_grace_period_ends() -> None:
+    async def scene(it: Disaster) -> None:
+        before = it.containers("w1", "w2")
+        it.destroy()
+        assert await it.restore() == ""
+        assert not invariants.check(it.state())
+        await it.wait_running(5)
+        assert len(it.containers("new")) == 3, "the managers' tasks are replaced at once"
+        await it.restart("new")
+        await asyncio.sleep(GRACE / 2)
+        assert await it.reconnect("w1") == ""
+        await it.restart("w1")
+        await until(it.cluster, lambda: it.node("w1")._member.connected)
+        assert (it.status("w1"), it.status("w2")) == (NodeState.READY, NodeState.UNKNOWN)
+        assert it.containers("w1", "w2") == before
+        assert len(it.containers("new")) == 3
+        await until(it.cluster, lambda: it.status("w2") is NodeState.DOWN, GRACE)
+        await until(it.cluster, lambda: len(it.containers("new", "w1")) == 5)
+
+    run(scene)
+
+
+def test_changes_after_the_backup_are_undone_when_a_node_reconnects() -> None:
+    async def scene(it: Disaster) -> None:
+        before = it.containers("w1")
+        spec = {"Name": "late", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}, "Mode": {"Global": {}}}
+        command = CreateService(id="late", spec=json.dumps(spec))
+        assert not await it.on("m1", it.node("m1").control.submit(command))
+        await it.set_role("w2", "manager", "m1")
+        late = it.cluster.operator.add_machine("worker")
+        assert late is not None
+        late.start()
+        await until(it.cluster, lambda: bool(it.containers(late.name)) and len(it.containers("w1")) == 2)
+        await until(it.cluster, lambda: roles(it.cluster, it.machines["w2"]) == [RaftRole.FOLLOWER])
+        it.destroy()
+        assert await it.restore() == ""
+        await asyncio.sleep(20)
+        assert len(it.containers("w1")) == 2
+
+        assert await it.reconnect("w1") == ""
+        await until(it.cluster, lambda: it.containers("w1") == before)
+        assert "use --force" in await it.reconnect("w2")
+        assert await it.reconnect("w2", force=True) == ""
+        await until(it.cluster, lambda: not it.node("w2").view().is_manager)
+        known = it.node(late.name).view().managers
+        assert "does not know this node" in await it.reconnect(late.name)
+        assert it.node(late.name).view().managers == known
+        assert it.containers(late.name)
+
+    run(scene)
+
+
+def test_old_managers_that_return_cannot_affect_the_restored_cluster() -> None:
+    async def scene(it: Disaster) -> None:
+        assert "is still running" in await it.restore()
+        assert not it.new.storage.live
+        it.destroy()
+        assert await it.restore() == ""
+        for name in ("w1", "w2"):
+            assert await it.reconnect(name) == ""
+        await it.wait_running(5)
+        before, tasks = it.containers("new", "w1", "w2"), it.state().tasks
+        for name in ("m1", "m2", "m3"):
+            it.machines[name].start()
+        await it.restart("w1")
+        await asyncio.sleep(60)
+        assert (it.containers("new", "w1", "w2"), it.state().tasks) == (before, tasks)
+
+        leader = next(name for name in ("m1", "m2", "m3") if it.machines[name].is_leader())
+        assert await it.reconnect(leader, force=True) == ""
+        await until(it.cluster, lambda: not it.node(leader).view().is_manager and not it.containers(leader))
+        await it.set_role(leader, "manager", "new")
+        await until(it.cluster, lambda: roles(it.cluster, it.machines[leader]) == [RaftRole.FOLLOWER], 60)
+        await until(it.cluster, lambda: it.state(leader).version == it.state().version)
+        assert it.containers("new", "w1", "w2") == before
+
+    run(scene)
+
+
+def test_nodes_find_a_manager_restored_at_an_old_address() -> None:
+    async def scene(it: Disaster) -> None:
+        before, host = it.containers("w1", "w2"), it.machines["m1"].host
+        it.destroy("m1", "m2", "m3", "new")
+        it.machines["m1"].change_address("192.168.2.2")
+        it.new.change_address(host)
+        it.new.start()
+        await asyncio.sleep(1)
+        assert await it.restore() == ""
+        await until(it.cluster, lambda: it.status("w1") is it.status("w2") is NodeState.READY)
+        it.machines["m2"].start()
+        await until(it.cluster, lambda: it.status("m2") is NodeState.READY)
+        await until(it.cluster, lambda: not it.node("m2").view().is_manager)
+        assert [node.hostname for node in it.state().nodes if node.role is Role.MANAGER] == ["new"]
+        assert it.containers("w1", "w2") == before
+
+    run(scene)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_restore_that_fails_half_way_can_be_repeated(crash: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    seed = RaftLog.seed
+
+    async def scene(it: Disaster) -> None:
+        async def fail_after_seeding(*args: Any) -> None:
+            await seed(*args)
+            if crash:
+                it.cluster.sim.net.schedule(0.0, it.destroy, "new")
+                await asyncio.Event().wait()
+            raise OSError("disk on fire")
+
+        it.destroy()
+        with monkeypatch.context() as patch:
+            patch.setattr(RaftLog, "seed", fail_after_seeding)
+            if crash:
+                request = RestoreRequest(it.backup, SECOND, listen_address=it.new.address)
+                it.cluster.sim.loop.spawn(it.new.process, it.node("new").restore(request))
+                await until(it.cluster, lambda: not it.new.running)
+                await it.restart("new")
+            else:
+                assert "disk on fire" in await it.restore()
+                assert not it.new.storage.live
+        assert it.node("new").view().state == "inactive"
+        if crash:  # a real node recognizes leftovers by their encryption key, which is not simulated
+            assert record.LEFT_FILE in it.new.storage.live
+            it.new.storage.wipe()
+        assert await it.restore() == ""
+        assert record.LEFT_FILE not in it.new.storage.live
+        await it.wait_running(5)
+
+    run(scene)
+
+
+def test_cluster_recovers_after_all_managers_change_address() -> None:
+    async def scene(it: Disaster) -> None:
+        before = it.containers("w1", "w2")
+        it.destroy()
+        for number in (1, 2, 3):
+            it.machines[f"m{number}"].change_address(f"192.168.3.{number}")
+            it.machines[f"m{number}"].start()
+        await asyncio.sleep(30)
+        assert "cannot reconnect" in await it.reconnect("w1", "w2")
+        assert not await it.on("m1", it.node("m1")._member.force_new_cluster())
+        for name in ("w1", "w2", "m2", "m3"):
+            assert await it.reconnect(name, "m1") == ""
+        for name in ("m2", "m3"):
+            await it.set_role(name, "worker", "m1")
+            await until(it.cluster, lambda on=name: not it.node(on).view().is_manager)
+            await it.set_role(name, "manager", "m1")
+            await until(it.cluster, lambda on=name: roles(it.cluster, it.machines[on]) == [RaftRole.FOLLOWER])
+        assert before <= it.containers("w1", "w2")
+
+    run(scene)
