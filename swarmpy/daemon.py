@@ -25,6 +25,7 @@ from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
+from swarmpy.adapters.docker.task_access import EngineTaskAccess
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.gc_tuning import GcTuner
 from swarmpy.adapters.images.engine import DockerImages
@@ -99,6 +100,7 @@ class SystemDependencies:
         self.volumes = EngineVolumes(self.engine.client)
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
+        self.task_access = EngineTaskAccess(engine_url, self.engine.client)
         self.sockets = ProcSockets()
         overlay = KernelOverlay()
         self.network = NetworkPorts(

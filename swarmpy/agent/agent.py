@@ -28,6 +28,7 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
+from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
@@ -53,6 +54,7 @@ from swarmpy.ports import (
     Volumes,
 )
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.task_access import TaskAccess
 
 logger = logging.getLogger(__name__)
 
@@ -174,6 +176,7 @@ class Agent:
         sockets: Sockets,
         mounts: TaskMounts,
         volumes: Volumes,
+        task_access: TaskAccess | None = None,
         transport: RpcTransport,
         disk: Disk,
         clock: NodeClock,
@@ -220,6 +223,8 @@ class Agent:
         self._volumes = VolumeStreams(volumes, engine)
         handlers = self._volumes.handlers() | image_handlers
         handlers |= UsageStreams(engine, self._worker.container_of).handlers()
+        if task_access is not None:
+            handlers |= TaskStreams(task_access, engine, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
         self._logs = LogSender(transport, engine, self._worker)
 

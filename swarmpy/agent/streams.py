@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 
 from swarmpy import __version__
+from swarmpy.model import task_streams
 from swarmpy.model.errors import ClusterError, Internal, Unavailable, Unimplemented
 from swarmpy.model.messages import StreamRequest
 from swarmpy.ports import Channel, RemoteError, RpcTransport, StreamHandler, TransportError
@@ -16,6 +18,8 @@ logger = logging.getLogger(__name__)
 
 MAX_STREAMS = 64
 """Maximum concurrent streams. Each uses a connection, and possibly a child process."""
+OWN_LIMITS = {task_streams.EXEC: 128, task_streams.CONNECT: 256}
+"""Limits of the kinds that users keep open. They are counted apart, so that they cannot starve the others."""
 LINGER_TIMEOUT = 60.0
 """Seconds that a stream stays open after its handler has ended."""
 
@@ -36,13 +40,18 @@ class StreamServer:
     def __init__(self, transport: RpcTransport, handlers: Mapping[str, StreamHandler]) -> None:
         self._transport, self._handlers = transport, handlers
         self._streams: dict[str, asyncio.Task[None]] = {}
+        self._open: Counter[str] = Counter()
+        """The number of streams by kind in `OWN_LIMITS`, and under "" of all other kinds."""
 
     def start(self, request: StreamRequest) -> None:
         """Start serving a request, unless it is already being served."""
         if request.stream not in self._streams:
-            serving = self._serve(request, busy=len(self._streams) >= MAX_STREAMS)
+            pool = request.kind if request.kind in OWN_LIMITS else ""
+            serving = self._serve(request, busy=self._open[pool] >= OWN_LIMITS.get(pool, MAX_STREAMS))
+            self._open[pool] += 1
             task = self._streams[request.stream] = asyncio.create_task(serving, name="stream")
             task.add_done_callback(lambda _: self._streams.pop(request.stream))
+            task.add_done_callback(lambda _: self._open.subtract([pool]))
 
     async def stop(self) -> None:
         """Cancel all streams and wait for them to end."""
@@ -72,7 +81,8 @@ class StreamServer:
         if handler is None:
             return Unimplemented(f"swarmpy {__version__} does not support {request.kind}: upgrade the node")
         if busy:
-            return Unavailable(f"{MAX_STREAMS} streams are already open: try again later")
+            limit = OWN_LIMITS.get(request.kind, MAX_STREAMS)
+            return Unavailable(f"{limit} streams are already open: try again later")
         try:
             await handler(channel, request.params)
         except ClusterError as error:

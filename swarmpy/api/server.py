@@ -37,6 +37,8 @@ from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
+from swarmpy.api.task_access.docker import RemoteContainers
+from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 from swarmpy.ports.images import ImagePorts
@@ -99,7 +101,8 @@ class ApiServer:
         path = Path(socket_path)
         _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
-        self.routes = Router(self._routes())
+        routes, remote = self._routes(), RemoteContainers(self._context)
+        self.routes = Router(self._wrapped(remote.routes()) + routes)
         http = web.Server(
             partial(error_middleware, handler=self.routes.serve),
             request_factory=partial(Request, loop=loop, client_max_size=MAX_BODY_BYTES),
@@ -114,14 +117,14 @@ class ApiServer:
             tcp_keepalive=False,
         )
         self._read_only = web.Server(
-            partial(error_middleware, handler=ReadOnlyApi(self._context, self.routes).serve),
+            partial(error_middleware, handler=ReadOnlyApi(self._context, Router(routes)).serve),
             request_factory=partial(Request, loop=loop),
             handler_cancellation=True,
             access_log=None,
             logger=ClientErrorLogAdapter(log),
             auto_decompress=False,
         )
-        connection_router = ConnectionRouter(self._engine.path, http)
+        connection_router = ConnectionRouter(self._engine.path, http, remote.claims)
         self._server = await loop.create_unix_server(connection_router, sock=_listen(path, group))
         self._http, self._connection_router, self._path = http, connection_router, path
         if self._context.local.control is not None:
@@ -164,6 +167,7 @@ class ApiServer:
             NetworksApi(context),
             ContainerProxy(context),
             TasksApi(context),
+            TargetsApi(context),
             SecretsConfigsApi(context, "secret"),
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
@@ -178,6 +182,10 @@ class ApiServer:
         )
         routes = [route for handler in handlers for route in handler.routes()]
         routes += EventsApi(self._context, self._events).routes()
+        return self._wrapped(routes)
+
+    def _wrapped(self, routes: list[Route]) -> list[Route]:
+        context = self._context
         return [
             (method, path, with_version_check(context, with_audit(context.local, path, handler)))
             for method, path, handler in routes

@@ -24,6 +24,7 @@ from swarmpy.ports import (
     Volumes,
 )
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.task_access import TaskAccess
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,10 @@ class NodeDependencies(Protocol):
     @property
     def images(self) -> ImagePorts | None:
         """The node's pushed images. None in the simulator, whose images have no content."""
+
+    @property
+    def task_access(self) -> TaskAccess | None:
+        """Exec, file copies and port forwarding; None in the simulator, whose containers run no programs."""
 
     @property
     def sockets(self) -> Sockets:

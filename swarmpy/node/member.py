@@ -83,6 +83,7 @@ class ClusterMember:
             mounts=deps.make_mounts(record.node_id),
             volumes=deps.volumes,
             images=deps.images,
+            task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,
             clock=deps.clock,

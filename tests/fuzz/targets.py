@@ -7,9 +7,11 @@ of any accepted input; any other exception is a failure.
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 import math
 import shlex
+import tarfile
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
@@ -37,10 +39,13 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.cli.commands.task_access import archive as task_archive
+from swarmpy.cli.commands.task_access.copy import split_argument
+from swarmpy.cli.commands.task_access.port_forward import parse_ports
 from swarmpy.cli.commands.volume.transfer import split_frames
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
-from swarmpy.cli.parser.definitions import FlagType
+from swarmpy.cli.parser.definitions import CommandError, FlagType
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
@@ -712,6 +717,40 @@ def compose_env_files(text: str) -> None:
             assert all(envfile.read_env_file(text, "f", syntax, Context()))
         except ComposeError as error:
             assert str(error).startswith("f:")
+
+
+@target(st.text("0123456789:./a-", max_size=12) | st.text(max_size=8))
+def task_access_arguments(text: str) -> None:
+    task, path = split_argument(text)
+    assert (f"{task}:{path}" if task else path) == text
+    with suppress(CommandError):
+        local, remote = parse_ports(text)
+        assert 0 <= local < 65536
+        assert 0 < remote < 65536
+
+
+_MEMBER_NAMES = st.lists(st.sampled_from(["a", "b", ".", "..", "kept"]), min_size=1, max_size=3).map("/".join)
+_MEMBER_TYPES = st.sampled_from([tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE, b"?"])
+
+
+@target(
+    st.tuples(st.lists(st.tuples(_MEMBER_NAMES, _MEMBER_TYPES, _MEMBER_NAMES), max_size=5), st.booleans())
+)
+def task_archives(case: tuple[list[tuple[str, bytes, str]], bool]) -> None:
+    """An archive from a task changes nothing outside its target."""
+    data = b""
+    for name, kind, link in case[0]:
+        member = tarfile.TarInfo(name)
+        member.type, member.linkname, member.mode = kind, link, 0o700
+        data += member.tobuf()
+    with tempfile.TemporaryDirectory() as directory:
+        parent = Path(directory, "1/2/3/4/5/6")  # deeper than any chain of links leads up
+        parent.mkdir(parents=True)
+        (parent / "kept").write_text("kept")
+        with suppress(CommandError):
+            task_archive.extract(io.BytesIO(data), f"{parent}/target", strip=int(case[1]), warn=str)
+        assert {path.name for path in parent.iterdir()} <= {"kept", "target"}
+        assert ((parent / "kept").read_text(), (parent / "kept").stat().st_nlink) == ("kept", 1)
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import cast
 
 MAX_HEAD_BYTES = 1024 * 1024
@@ -79,9 +79,18 @@ def with_connection_close(head: bytes) -> bytes:
 
 
 class ConnectionRouter:
-    """Protocol factory for accepted connections. Tracks the open ones."""
+    """Protocol factory for accepted connections. Tracks the open ones.
 
-    def __init__(self, engine_path: str, application: Callable[[], asyncio.Protocol]) -> None:
+    `claims` is given the path of each request for the Engine, and may claim it for the application.
+    """
+
+    def __init__(
+        self,
+        engine_path: str,
+        application: Callable[[], asyncio.Protocol],
+        claims: Callable[[str], Awaitable[bool]] | None = None,
+    ) -> None:
+        self.claims = claims
         self.engine_path = engine_path
         self.application = application
         self.transports: set[asyncio.Transport] = set()
@@ -161,10 +170,18 @@ class _HeadReader(asyncio.Protocol):
             self._transport.pause_reading()
             upgrade = _UPGRADE.search(head) is not None
             task = asyncio.get_running_loop().create_task(
-                self._to_engine(with_connection_close(head) + rest, upgrade)
+                self._dispatch(match[2].decode("latin-1"), with_connection_close(head) + rest, upgrade)
             )
             self._router.connecting.add(task)
             task.add_done_callback(self._router.connecting.discard)
+
+    async def _dispatch(self, path: str, data: bytes, upgrade: bool) -> None:
+        assert self._transport is not None
+        if self._router.claims is None or not await self._router.claims(path):
+            await self._to_engine(data, upgrade)
+        elif not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._to_application(data)
 
     def _to_application(self, data: bytes) -> None:
         transport = self._transport

@@ -45,15 +45,16 @@ class TasksApi:
             and ("label" not in selector or selector.match_labels("label", _labels(state, item)))
             and ("_up-to-date" not in selector or _is_up_to_date(state, item))
         ]
-        return render.json_response([_render_task(state, item) for item in matching])
+        return render.json_response([render_task(state, item) for item in matching])
 
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /tasks/{id}."""
         state = await self._context.control().read_state()
-        return render.json_response(_render_task(state, lookup.task(state, request.match_info["id"])))
+        return render.json_response(render_task(state, lookup.task(state, request.match_info["id"])))
 
 
-def _render_task(state: ClusterState, item: Task) -> render.Json:
+def render_task(state: ClusterState, item: Task) -> render.Json:
+    """Return a task as the API shows it."""
     result = render.task(item)
     if warnings := left_behind(state, [item]):
         result["Warnings"] = warnings

@@ -35,6 +35,15 @@ TOP_LEVEL = {
         "swarmpy.cli.commands.system.table",
     ),
     "stats": ("Display the live resource usage of tasks on all nodes", "swarmpy.cli.commands.system.table"),
+    "exec": ("Run a command in a task on any node", "swarmpy.cli.commands.task_access.table"),
+    "cp": (
+        "Copy files between a task on any node and this machine",
+        "swarmpy.cli.commands.task_access.table",
+    ),
+    "port-forward": (
+        "Forward local TCP ports to a task on any node",
+        "swarmpy.cli.commands.task_access.table",
+    ),
     "doctor": ("Check the health of this host and its node", "swarmpy.cli.commands.system.table"),
     "install": (
         "Install the daemon as a systemd service, or upgrade it",

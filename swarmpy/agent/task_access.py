@@ -1,0 +1,116 @@
+"""Stream handlers for exec, file copies and port forwarding in this node's tasks (model/task_streams.py).
+
+A manager names an operation, never an Engine path, and only containers of this node's tasks are served.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from socket import socket
+from typing import TypeVar
+
+import msgspec
+
+from swarmpy import tunnel
+from swarmpy.model import task_streams as ts
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
+from swarmpy.ports import Body, Channel, Engine, EngineError, EngineUnavailableError, StreamHandler
+from swarmpy.ports.task_access import TaskAccess
+
+P = TypeVar("P", ts.RequestParams, ts.ExecParams, ts.ConnectParams)
+
+KEEPALIVE_INTERVAL = 2.0
+"""Seconds between empty messages. They tell a handler that is not reading when the stream has closed."""
+
+_OPERATIONS: dict[ts.Operation, tuple[str, str]] = {
+    "inspect": ("GET", "/containers/{container}/json"),
+    "exec.create": ("POST", "/containers/{container}/exec"),
+    "exec.start": ("POST", "/exec/{exec_id}/start"),
+    "exec.resize": ("POST", "/exec/{exec_id}/resize"),
+    "exec.inspect": ("GET", "/exec/{exec_id}/json"),
+    "archive.stat": ("HEAD", "/containers/{container}/archive"),
+    "archive.get": ("GET", "/containers/{container}/archive"),
+    "archive.put": ("PUT", "/containers/{container}/archive"),
+}
+
+
+class TaskStreams:
+    """Serves the task streams of one node."""
+
+    def __init__(self, access: TaskAccess, engine: Engine, cluster_id: str, node_id: str) -> None:
+        self._access, self._engine = access, engine
+        self._own_labels = {CLUSTER_LABEL: cluster_id, NODE_LABEL: node_id}
+
+    def handlers(self) -> dict[str, StreamHandler]:
+        """Return the handlers by stream kind."""
+        return {
+            ts.REQUEST: self._guarded(ts.RequestParams, self._request),
+            ts.EXEC: self._guarded(ts.ExecParams, self._exec),
+            ts.CONNECT: self._guarded(ts.ConnectParams, self._connect),
+        }
+
+    def _guarded(self, kind: type[P], handler: Callable[[Channel, P], Awaitable[None]]) -> StreamHandler:
+        """Wrap a handler with the checks of its peer and its target, and convert its errors."""
+
+        async def serve(channel: Channel, body: Body) -> None:
+            if channel.peer.role != "manager":
+                raise PermissionDenied("only a manager may reach into a task")
+            try:
+                params = msgspec.convert(body, kind)
+                await self._check(params.target)
+                await tunnel.race(_keep_alive(channel), run(channel, params))
+            except msgspec.ValidationError as error:
+                raise InvalidArgument(f"malformed request: {error}") from None
+            except EngineUnavailableError as error:
+                raise Unavailable(str(error)) from None
+            except EngineError as error:
+                raise (NotFound if error.missing else FailedPrecondition)(str(error)) from None
+
+        async def run(channel: Channel, params: P) -> None:
+            await handler(channel, params)
+            while True:  # the manager closes first: closing here would discard output that is not sent yet
+                await channel.recv()
+
+        return serve
+
+    async def _check(self, target: ts.Target) -> None:
+        container = await self._engine.inspect(target.container)
+        if not container.labels.items() >= (self._own_labels | {TASK_LABEL: target.task}).items():
+            raise PermissionDenied(f"container {target.container[:12]} does not belong to task {target.task}")
+        if target.exec_id and await self._access.container_of_exec(target.exec_id) != container.id:
+            raise PermissionDenied(f"the exec instance does not belong to task {target.task}")
+
+    async def _request(self, channel: Channel, params: ts.RequestParams) -> None:
+        method, pattern = _OPERATIONS[params.operation]
+        path = pattern.format(container=params.target.container, exec_id=params.target.exec_id)
+        body = tunnel.receive_chunks(channel) if method in ("POST", "PUT") else None
+        async with self._access.request(method, path, params.query, body) as (reply, chunks):
+            await channel.send(msgspec.to_builtins(reply))
+            await tunnel.send_chunks(channel, chunks)
+
+    async def _exec(self, channel: Channel, params: ts.ExecParams) -> None:
+        with await self._access.start_exec(params.target.exec_id, params.options) as sock:
+            await _relay(channel, sock, await_input=False)
+
+    async def _connect(self, channel: Channel, params: ts.ConnectParams) -> None:
+        with await self._access.connect(params.target.container, params.port) as sock:
+            await _relay(channel, sock, await_input=True)
+
+
+async def _relay(channel: Channel, sock: socket, *, await_input: bool) -> None:
+    """Copy in both directions until the socket's output ends, and with `await_input` also its input."""
+    await channel.send(msgspec.to_builtins(ts.Reply()))
+    async with tunnel.running(tunnel.stream_to_socket(channel, sock)) as (incoming,):
+        await tunnel.socket_to_stream(sock, channel)
+        if await_input:
+            await incoming
+    await channel.send({"end": True})
+
+
+async def _keep_alive(channel: Channel) -> None:
+    """Raise TransportError once the channel has closed."""
+    while True:
+        await asyncio.sleep(KEEPALIVE_INTERVAL)
+        await channel.send({})

@@ -1,0 +1,251 @@
+"""Docker's exec, archive and container inspect routes, for containers that the local Engine does not have.
+
+The ID of a relayed exec instance is the Engine's, followed by the task's ID in hexadecimal. Any manager can
+therefore route it without keeping state, and it never equals the ID of a local instance.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from urllib.parse import quote, unquote
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.context import ApiContext, Route, api_version
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.proxy.containers import ContainerProxy
+from swarmpy.api.proxy.engine_client import EngineUnavailableError
+from swarmpy.api.proxy.forward import GET_TIMEOUT
+from swarmpy.api.resources.tasks import render_task
+from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
+from swarmpy.model import task_streams as ts
+from swarmpy.model.errors import ClusterError, NotFound, Unavailable
+from swarmpy.model.objects import Task
+from swarmpy.plan import task_targets
+from swarmpy.state.snapshot import ClusterState
+
+MAX_LOST_SESSIONS = 256
+_PATH_STAT = "X-Docker-Container-Path-Stat"
+_EXEC_ID = re.compile(r"(?P<engine>[0-9a-f]{64})(?P<task>(?:[0-7][0-9a-f])+)")
+_RELAYED_PATH = re.compile(
+    rf"(?:/v[0-9.]+)?/(?:containers/(?P<container>[^/]+)/(?:exec|archive)|exec/{_EXEC_ID.pattern}/\w+)"
+)
+
+
+class _StartOptions(msgspec.Struct, rename="pascal", omit_defaults=True):
+    """The body of an exec start request."""
+
+    detach: bool = False
+    tty: bool = False
+    console_size: tuple[int, int] | None = None
+
+
+def reach(context: ApiContext, state: ClusterState, task: Task, exec_id: str = "") -> RemoteTask:
+    """Return the means to reach a task. Raises Unavailable if its node was removed."""
+    node = state.nodes.get(task.node_id)
+    if node is None:
+        raise Unavailable(f"the node of task {task.name} was removed from the cluster")
+    return RemoteTask(context.control(), task, node, exec_id)
+
+
+async def audit_access(request: web.Request, phrase: str, remote: RemoteTask, **fields: object) -> None:
+    """Log who reached into which task."""
+    task = remote.task
+    await audit(request, phrase, service=task.service_name, task=task.id, node=remote.node.hostname, **fields)
+
+
+class RemoteContainers:
+    """Handlers for the containers of tasks on other nodes. The read-only API does not get them."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context, self._local = context, ContainerProxy(context)
+        self._lost: dict[str, str] = {}
+        """Why a session broke, by exec ID, until its client asks for the exit code."""
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [
+            ("GET", "/containers/{id}/json", self.inspect),
+            ("POST", "/containers/{id}/exec", self.create_exec),
+            ("POST", "/exec/{id}/start", self.start_exec),
+            ("POST", "/exec/{id}/resize", self.resize_exec),
+            ("GET", "/exec/{id}/json", self.inspect_exec),
+            ("HEAD", "/containers/{id}/archive", self.stat_path),
+            ("GET", "/containers/{id}/archive", self.get_archive),
+            ("PUT", "/containers/{id}/archive", self.put_archive),
+        ]
+
+    async def claims(self, path: str) -> bool:
+        """Return whether a request that would be tunnelled to the local Engine is for these handlers."""
+        match, control = _RELAYED_PATH.fullmatch(path.partition("?")[0]), self._context.local.control
+        if match is None or control is None:
+            return False
+        if match["container"] is None:
+            return True
+        reference = unquote(match["container"])
+        with suppress(ClusterError):  # the handler reports it, unless the container is local
+            if task_targets.by_container(await self._state(), reference) is None:
+                return False
+        try:
+            path = f"/containers/{quote(reference, safe='')}/json"
+            return (await self._context.engine.request("GET", path, timeout=GET_TIMEOUT)).status == 404
+        except EngineUnavailableError:
+            return True
+
+    # ------------------------------------------------------------ containers
+
+    async def inspect(self, request: web.Request) -> web.Response:
+        """GET /containers/{id}/json, from the local Engine if it has the container."""
+        local, reference = await self._local.inspect(request), request.match_info["id"]
+        if local.status != 404 or self._context.local.control is None:
+            return local
+        with plain_errors():
+            state = await self._state()
+            task = task_targets.by_container(state, reference)
+        if task is None:
+            return local
+        # `docker inspect TASK` asks here first and stops at a success, so that must include the task.
+        names_task = task.id.startswith(reference)
+        try:
+            remote = reach(self._context, state, task)
+            reply, data = await _call(remote, "inspect", request)
+            if reply.status != 200 or not names_task:
+                return _response(reply, data)
+            return render.json_response(remote.decode(data) | render_task(state, task))
+        except ClusterError as error:
+            status = 404 if names_task or isinstance(error, NotFound) else 503
+            raise HttpError(status, f"cannot reach task {task.name}: {error.message}") from None
+
+    async def stat_path(self, request: web.Request) -> web.Response:
+        """HEAD /containers/{id}/archive."""
+        with plain_errors():
+            return _response(*await _call(await self._container(request), "archive.stat", request))
+
+    async def get_archive(self, request: web.Request) -> web.StreamResponse:
+        """GET /containers/{id}/archive. An archive has no room for an error, so that cuts the connection."""
+        with plain_errors():
+            remote = await self._container(request)
+            async with remote.request("archive.get", dict(request.query), _chunks()) as (reply, chunks):
+                if reply.status != 200:
+                    return _response(reply, await remote.read_body(chunks))
+                await audit_access(request, "task copy started", remote, direction="from-task")
+                headers = {"Content-Type": "application/x-tar", _PATH_STAT: reply.path_stat}
+                response = web.StreamResponse(headers=headers)
+                await response.prepare(request)
+                try:
+                    async for chunk in chunks:
+                        await response.write(chunk)
+                except ClusterError:
+                    if request.transport is not None:
+                        request.transport.abort()
+                return response
+
+    async def put_archive(self, request: web.Request) -> web.Response:
+        """PUT /containers/{id}/archive."""
+        with plain_errors():
+            remote, archive = await self._container(request), request.content.iter_any()
+            await audit_access(request, "task copy started", remote, direction="to-task")
+            async with remote.request("archive.put", dict(request.query), archive) as (reply, chunks):
+                return _response(reply, await remote.read_body(chunks))
+
+    # ------------------------------------------------------------ exec instances
+
+    async def create_exec(self, request: web.Request) -> web.Response:
+        """POST /containers/{id}/exec."""
+        skip_default_line()
+        config = msgspec.json.encode(await body.read_required_object(request))
+        with plain_errors():
+            remote = await self._container(request)
+            reply, data = await _call(remote, "exec.create", request, config)
+            if reply.status != 201:
+                return _response(reply, data)
+            exec_id = f"{remote.decode(data).get('Id')}{remote.task.id.encode().hex()}"
+        match = _EXEC_ID.fullmatch(exec_id)
+        if match is None or match["task"] != remote.task.id.encode().hex():
+            raise HttpError(503, f"node {remote.node.hostname} sent a malformed exec ID")
+        return _response(reply, msgspec.json.encode({"Id": exec_id}))
+
+    async def start_exec(self, request: web.Request) -> web.Response:
+        """POST /exec/{id}/start: detached, or with the connection taken over for input and output."""
+        options = body.convert(_StartOptions, await body.read_object(request))
+        with plain_errors():
+            remote = await self._exec(request)
+            await audit_access(request, "task exec started", remote, tty=options.tty, detached=options.detach)
+            if options.detach:
+                return _response(*await _call(remote, "exec.start", request, msgspec.json.encode(options)))
+            multiplexed = not options.tty and (api_version(request) or (1, 42)) >= (1, 42)
+            content_type = f"application/vnd.docker.{'multiplexed' if multiplexed else 'raw'}-stream"
+            params = ts.ExecParams(target=remote.target, options=msgspec.to_builtins(options))
+            async with (
+                remote.session(ts.EXEC, params) as stream,
+                hijack(request, {"Content-Type": content_type}) as sock,
+            ):
+                try:
+                    await splice(sock, stream)
+                except ClusterError as error:
+                    self._lost[request.match_info["id"]] = error.message
+                    if len(self._lost) > MAX_LOST_SESSIONS:
+                        del self._lost[next(iter(self._lost))]
+        return web.Response()
+
+    async def resize_exec(self, request: web.Request) -> web.Response:
+        """POST /exec/{id}/resize."""
+        skip_default_line()
+        with plain_errors():
+            return _response(*await _call(await self._exec(request), "exec.resize", request))
+
+    async def inspect_exec(self, request: web.Request) -> web.Response:
+        """GET /exec/{id}/json. It fails once after a broken session, which Docker's CLI would take for
+        success.
+        """
+        if reason := self._lost.pop(request.match_info["id"], ""):
+            raise HttpError(503, f"{reason}; the output is incomplete, and the command may still be running")
+        with plain_errors():
+            remote = await self._exec(request)
+            reply, data = await _call(remote, "exec.inspect", request)
+            if reply.status != 200:
+                return _response(reply, data)
+            return render.json_response(remote.decode(data) | {"ID": request.match_info["id"]})
+
+    # ------------------------------------------------------------ lookup
+
+    async def _state(self) -> ClusterState:
+        """Return this manager's own state: requests for local containers must not depend on a quorum."""
+        return await self._context.control().wait_changed(-1)
+
+    async def _container(self, request: web.Request) -> RemoteTask:
+        state, reference = await self._state(), request.match_info["id"]
+        task = task_targets.by_container(state, reference)
+        if task is None:
+            raise NotFound(f"No such container: {reference}")
+        return reach(self._context, state, task)
+
+    async def _exec(self, request: web.Request) -> RemoteTask:
+        state, match = await self._state(), _EXEC_ID.fullmatch(request.match_info["id"])
+        task = state.tasks.get(bytes.fromhex(match["task"]).decode()) if match else None
+        if match is None or task is None:
+            raise NotFound(f"No such exec instance: {request.match_info['id']}: its task no longer exists")
+        return reach(self._context, state, task, match["engine"])
+
+
+async def _chunks(data: bytes = b"") -> AsyncIterator[bytes]:
+    yield data
+
+
+async def _call(
+    remote: RemoteTask, operation: ts.Operation, request: web.Request, data: bytes = b""
+) -> tuple[ts.Reply, bytes]:
+    """Relay a request whose body and response are small."""
+    async with remote.request(operation, dict(request.query), _chunks(data)) as (reply, chunks):
+        return reply, await remote.read_body(chunks)
+
+
+def _response(reply: ts.Reply, data: bytes) -> web.Response:
+    headers = {_PATH_STAT: reply.path_stat} if reply.path_stat else {}
+    return web.Response(status=reply.status, body=data, headers=headers, content_type="application/json")

@@ -1,0 +1,55 @@
+"""Command definitions for `swarmpy exec`, `cp` and `port-forward`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import ADDRESSES, BOOL, ENV_VARS, STRING
+
+GROUP = CommandGroup(
+    "",
+    "",
+    (
+        Command(
+            "exec",
+            "Run a command in a task on any node",
+            "swarmpy.cli.commands.task_access.execute:run",
+            args="SERVICE[.SLOT|.NODE]|TASK COMMAND [ARG...]",
+            count=(2, -1),
+            completes="service",
+            options_first=True,
+            flags=(
+                Flag("env", ENV_VARS, "Set environment variables", short="e"),
+                Flag("interactive", BOOL, "Pass stdin to the command", short="i"),
+                Flag("tty", BOOL, "Allocate a pseudo-terminal", short="t"),
+                Flag("user", STRING, "User to run as: NAME|UID[:GROUP|GID]", short="u"),
+                Flag("workdir", STRING, "Working directory inside the container", short="w"),
+            ),
+        ),
+        Command(
+            "cp",
+            "Copy files between a task on any node and this machine",
+            "swarmpy.cli.commands.task_access.copy:run",
+            args="[SERVICE[.SLOT]:]SRC|- [SERVICE[.SLOT]:]DEST|-",
+            count=(2, 2),
+            flags=(
+                Flag(
+                    "archive",
+                    BOOL,
+                    "From a task, keep the files' owners; to a task, give the files to its user",
+                    short="a",
+                ),
+                Flag("follow-link", BOOL, "If SRC is a symbolic link, copy its target", short="L"),
+                Flag("quiet", BOOL, "Suppress progress output", short="q"),
+            ),
+        ),
+        Command(
+            "port-forward",
+            "Forward local TCP ports to a task on any node",
+            "swarmpy.cli.commands.task_access.port_forward:run",
+            args="SERVICE[.SLOT]|TASK [LOCAL:]REMOTE...",
+            count=(2, -1),
+            completes="service",
+            flags=(Flag("address", ADDRESSES, "Local IP address to listen on", default="127.0.0.1"),),
+        ),
+    ),
+)

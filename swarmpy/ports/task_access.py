@@ -1,0 +1,31 @@
+"""The interface for reaching into containers on behalf of a user: exec, file copies and port forwarding."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager
+from socket import socket
+from typing import Any, Protocol
+
+from swarmpy.model.task_streams import Reply
+
+
+class TaskAccess(Protocol):
+    """Connections to the Engine and into its containers. All methods raise `EngineError`.
+
+    The returned sockets are connected and non-blocking, and the caller closes them.
+    """
+
+    async def container_of_exec(self, exec_id: str) -> str:
+        """Return the ID of the container that an exec instance belongs to."""
+
+    def request(
+        self, method: str, path: str, query: Mapping[str, str], body: AsyncIterator[bytes] | None
+    ) -> AbstractAsyncContextManager[tuple[Reply, AsyncIterator[bytes]]]:
+        """Send a request to the Engine, and yield the response's head and body, whatever its status."""
+
+    async def start_exec(self, exec_id: str, options: Mapping[str, Any]) -> socket:
+        """Start an exec instance, and return the connection that carries its input and output."""
+
+    async def connect(self, container_id: str, port: int) -> socket:
+        """Connect to a TCP port from inside the container's network namespace."""

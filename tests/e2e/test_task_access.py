@@ -1,0 +1,307 @@
+"""`exec`, `cp` and `port-forward` from a manager to a task on a worker, with both CLIs."""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tarfile
+import termios
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmpy.lab import nodes
+from swarmpy.lab.processes import timeout_scale
+from tests.e2e.cluster import Cluster, wait_until
+
+pytestmark = [pytest.mark.lab, pytest.mark.usefixtures("patience_with_nodes")]
+
+SERVICE = "my-web"
+CLIS = ("swarmpy", "docker")
+
+
+class Shell:
+    """Runs either CLI against the manager m2, with binary input and output. The task runs on w1."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.host = cluster, cluster.socket("m2", "SWARMPY_HOST")
+        self.timeout = 45 * timeout_scale()
+        cluster.create(SERVICE, "--constraint", "node.hostname==w1", "--stop-grace-period", "1s")
+        self.task = cluster.wait_running(SERVICE, 1, via="m2")[0]["ID"]
+        self.name = f"{SERVICE}.1.{self.task}"
+
+    def argv(self, cli: str, *args: object) -> list[str]:
+        program = ["docker"] if cli == "docker" else [sys.executable, "-m", "swarmpy"]
+        return [*program, "-H", self.host, *map(str, args)]
+
+    def run(self, cli: str, *args: object, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+        argv = self.argv(cli, *args)
+        return subprocess.run(argv, input=stdin, capture_output=True, timeout=self.timeout, check=False)
+
+    def out(self, cli: str, *args: object, stdin: bytes = b"") -> bytes:
+        result = self.run(cli, *args, stdin=stdin)
+        assert result.returncode == 0, (args, result.stderr, result.stdout[:300])
+        return result.stdout
+
+    def error(self, cli: str, *args: object) -> str:
+        result = self.run(cli, *args)
+        assert result.returncode == 1, (args, result)
+        return result.stderr.decode()
+
+    def script(self, text: str) -> str:
+        return self.out("docker", "exec", self.name, "sh", "-ec", text).decode()
+
+    @contextmanager
+    def started(self, cli: str, *args: object, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with subprocess.Popen(self.argv(cli, *args), **pipes | options) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    @contextmanager
+    def in_terminal(self, cli: str, *args: object) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
+        """Start a command in a pty of 30 rows and 100 columns, which it must leave as it found it."""
+        master, slave = os.openpty()
+        try:
+            termios.tcsetwinsize(master, (30, 100))
+            before = termios.tcgetattr(slave)
+            with self.started(
+                cli, *args, stdin=slave, stdout=slave, stderr=slave, start_new_session=True,
+                preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
+            ) as process:  # fmt: skip
+                yield process, master
+            assert termios.tcgetattr(master) == before
+        finally:
+            os.close(master)
+            os.close(slave)
+
+    def expect(self, descriptor: int, text: bytes, *, typing: bytes = b"") -> bytes:
+        """Read until `text` appears, sending `typing` whenever there is no output."""
+        seen = bytearray()
+
+        def appeared() -> bool:
+            if select.select([descriptor], [], [], 0.3)[0]:
+                seen.extend(os.read(descriptor, 65536))
+            elif typing:
+                os.write(descriptor, typing)
+            return text in seen
+
+        try:
+            wait_until(appeared, 30, f"{text!r} is printed")
+        except AssertionError as error:
+            raise AssertionError(f"{error}: {bytes(seen)!r}") from None
+        return bytes(seen)
+
+    @contextmanager
+    def forwarding(self, *ports: int) -> Iterator[tuple[subprocess.Popen[bytes], list[int]]]:
+        with self.started("swarmpy", "port-forward", SERVICE, *(f":{port}" for port in ports)) as process:
+            lines = self.expect(process.stdout.fileno(), f"port {ports[-1]}\n".encode()).decode().splitlines()
+            yield process, [int(line.split()[1].removeprefix("127.0.0.1:")) for line in lines]
+
+    def exchange(self, port: int, data: bytes) -> bytes:
+        """Send `data`, half-close, and return the whole response."""
+        with socket.create_connection(("127.0.0.1", port), self.timeout) as sock, sock.makefile("rb") as file:
+            sock.sendall(data)
+            sock.shutdown(socket.SHUT_WR)
+            return file.read()
+
+    def logged(self, phrase: str) -> list[str]:
+        lab = self.cluster.lab
+        lines = nodes.log_path(lab, lab.node("m2"), "daemon").read_text().splitlines()
+        return [line for line in lines if phrase in line and self.task in line]
+
+
+@pytest.fixture
+def shell(cluster: Cluster) -> Shell:
+    return Shell(cluster)
+
+
+def tree(root: Path) -> dict[str, object]:
+    def describe(path: Path) -> object:
+        if path.is_symlink():
+            return os.readlink(path)
+        return path.stat().st_mode, path.read_bytes() if path.is_file() else None
+
+    return {str(path.relative_to(root)): describe(path) for path in root.rglob("*")}
+
+
+def test_exec_cp_and_port_forward(shell: Shell, tmp_path: Path) -> None:
+    data = os.urandom(3 << 20)
+    for cli, reference in (("swarmpy", f"{SERVICE}.1"), ("docker", shell.name)):
+        flags = ["-i", "-u", "nobody", "-w", "/tmp", "-e", "WORD=hunter2"]
+        script = 'cat; echo "$(whoami) $PWD $WORD" >&2; exit 7'
+        result = shell.run(cli, "exec", *flags, reference, "sh", "-c", script, stdin=data)
+        assert (result.returncode, result.stderr) == (7, b"nobody /tmp hunter2\n")
+        assert result.stdout == data
+
+    (tmp_path / "in").write_bytes(data)
+    shell.out("swarmpy", "cp", tmp_path / "in", f"{SERVICE}:/tmp/file")
+    shell.out("swarmpy", "cp", f"{SERVICE}:/tmp/file", tmp_path / "out")
+    assert (tmp_path / "out").read_bytes() == data
+
+    with shell.forwarding(80) as (_, (port,)):
+        for _ in range(2):
+            assert b"version=1" in shell.exchange(port, b"GET / HTTP/1.0\r\n\r\n")
+
+    lines = [shell.logged(f"task {action} started") for action in ("exec", "copy", "port-forward")]
+    assert list(map(len, lines)) == [2, 2, 1]
+    assert all("caller_uid=" in line and "hunter2" not in line for group in lines for line in group)
+
+
+@pytest.mark.full
+def test_exec_in_a_terminal(shell: Shell) -> None:
+    for cli in CLIS:
+        with shell.in_terminal(cli, "exec", "-it", shell.name, "sh") as (process, terminal):
+            shell.expect(terminal, b"30 100", typing=b"stty size\n")
+            termios.tcsetwinsize(terminal, (41, 132))
+            shell.expect(terminal, b"41 132", typing=b"stty size\n")
+            os.write(terminal, b"sh -c 'echo $((6 * 7))nd; exec sleep 1000'\n")
+            shell.expect(terminal, b"42nd")
+            os.write(terminal, b"\x03")  # it interrupts the remote command, not the CLI
+            shell.expect(terminal, b"alive2", typing=b"echo alive$((1 + 1))\n")
+            os.write(terminal, b"exit 5\n")
+            assert process.wait(shell.timeout) == 5
+    with shell.in_terminal("swarmpy", "exec", "-it", SERVICE, "sh") as (process, terminal):
+        wait_until(lambda: not termios.tcgetattr(terminal)[3] & termios.ICANON, 30, "the terminal is raw")
+        process.terminate()
+        assert process.wait(shell.timeout) == 128 + signal.SIGTERM
+
+
+@pytest.mark.full
+def test_exec_references_and_failures(shell: Shell) -> None:
+    cluster = shell.cluster
+    (container,) = cluster.container_ids(SERVICE, "w1")
+    with shell.started("swarmpy", "exec", "-i", f"{SERVICE}.w1", "cat") as idle:
+        for reference in (container, container[:12], shell.task):
+            assert shell.out("docker", "exec", reference, "hostname").decode().strip() == container[:12]
+        assert shell.out("docker", "inspect", "-f", "{{.ID}} {{.Status.State}}", shell.task).split() == [
+            shell.task.encode(), b"running",
+        ]  # fmt: skip
+        assert json.loads(shell.out("docker", "inspect", shell.name))[0]["Id"] == container
+        shell.out("docker", "exec", "-d", shell.name, "touch", "/tmp/detached")
+        wait_until(lambda: "detached" in shell.script("ls /tmp"), 30, "the detached command has run")
+        for command in ("missing", "/tmp/detached"):
+            direct = cluster.engine("exec", container, command, node="w1", check=False).returncode
+            assert shell.run("swarmpy", "exec", SERVICE, command).returncode == direct in (126, 127)
+        assert shell.out("swarmpy", "exec", "-i", SERVICE, "head", "-c3", stdin=b"y" * (8 << 20)) == b"yyy"
+        assert f"service ps {SERVICE}" in shell.error("swarmpy", "exec", f"{SERVICE}.2", "true")
+        assert "not a TTY" in shell.error("swarmpy", "exec", "-it", SERVICE, "sh")
+        assert "No such container" in shell.error("docker", "exec", "0" * 64, "true")
+        assert cluster.docker("exec", shell.name, "true", node="w2", check=False).returncode == 1
+
+        local = ["run", "-d", "--name", shell.name, "--hostname", "local", "registry:5000/sleeper:latest"]
+        cluster.engine(*local, node="m2")
+        try:
+            assert shell.script("hostname") == "local\n"
+        finally:
+            cluster.engine("rm", "-f", shell.name, node="m2")
+        assert idle.communicate(b"still open", shell.timeout) == (b"still open", b"")
+
+
+@pytest.mark.full
+def test_cp_follows_dockers_rules(shell: Shell, tmp_path: Path) -> None:
+    source = tmp_path / "src"
+    (source / "sub").mkdir(parents=True)
+    (source / "file").write_text("one")
+    (source / "sub" / "program").write_text("two")
+    (source / "sub" / "program").chmod(0o750)
+    (source / "hard").hardlink_to(source / "file")
+    (source / "link").symlink_to("file")
+    (source / "absolute").symlink_to("/etc/passwd")
+    cases = [
+        ("", "new"), ("", "dir"), ("/.", "dir"), ("/sub/", "other/"), ("/file", "dir/sub"), ("/link", "link"),
+        ("/file", "renamed"), ("/sub/program", "renamed"), ("/link", "followed", "-L"),
+        ("/file", "missing/"), ("", "renamed"), ("/nothing", "x"), ("/file", "missing/x"),
+    ]  # fmt: skip
+    shell.script("mkdir -p /docker/dir /swarmpy/dir")
+    shell.out("docker", "cp", source, f"{shell.name}:/src")
+
+    def copy_all(cli: str) -> list[int]:
+        (tmp_path / cli / "dir").mkdir(parents=True)
+        return [
+            shell.run(cli, "cp", *flags, *paths).returncode
+            for origin, target, *flags in cases
+            for paths in (
+                (f"{source}{origin}", f"{shell.name}:/{cli}/{target}"),
+                (f"{shell.name}:/src{origin}", f"{tmp_path}/{cli}/{target}"),
+            )
+        ]
+
+    with ThreadPoolExecutor() as pool:
+        ours, dockers = pool.map(copy_all, CLIS)
+    assert ours == dockers == [0] * 18 + [1] * 8
+    assert tree(tmp_path / "swarmpy") == tree(tmp_path / "docker")
+    listing = "cd /{}; find . | sort | xargs stat -c '%N %a %u %s %h'"
+    assert shell.script(listing.format("swarmpy")) == shell.script(listing.format("docker"))
+
+    archive = shell.out("swarmpy", "cp", f"{SERVICE}:/src/sub", "-")
+    with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
+        assert opened.getnames() == ["sub", "sub/program"]
+    shell.out("swarmpy", "cp", "-", f"{SERVICE}:/tmp", stdin=archive)
+    assert shell.script("cat /tmp/sub/program") == "two"
+    with shell.in_terminal("swarmpy", "cp", f"{SERVICE}:/", tmp_path / "root") as (process, terminal):
+        shell.expect(terminal, b"Copied ")
+        assert process.wait(shell.timeout) == 0
+    assert (tmp_path / "root/src/file").read_text() == "one"
+
+
+@pytest.mark.full
+def test_port_forward_reaches_loopback_and_follows_a_replacement(shell: Shell) -> None:
+    shell.out("docker", "exec", "-d", shell.name, "httpd", "-f", "-p", "127.0.0.1:81", "-h", "/www")
+    shell.out("docker", "exec", "-d", shell.name, "nc", "-l", "-p", "82", "-e", "wc", "-c")
+    wait_until(lambda: shell.script("netstat -ltn").count("LISTEN") == 3, 30, "the servers listen")
+    get = b"GET / HTTP/1.0\r\n\r\n"
+    with shell.forwarding(80, 81, 82, 83) as (process, (web, loopback, counter, closed)):
+        assert shell.exchange(counter, bytes(5 << 20)).strip() == str(5 << 20).encode()
+        held = [socket.create_connection(("127.0.0.1", loopback), shell.timeout) for _ in range(80)]
+        for sock in held:
+            sock.sendall(get[:-2])
+        for sock in reversed(held):
+            with sock, sock.makefile("rb") as file:
+                sock.sendall(get[-2:])
+                assert b"client=127.0.0.1" in file.read()
+        with socket.create_connection(("127.0.0.1", closed), shell.timeout) as sock:
+            shell.expect(process.stderr.fileno(), b"port 83 of the task: connection refused")
+            with pytest.raises(ConnectionResetError):
+                sock.recv(1)
+        assert "already in use" in shell.error("swarmpy", "port-forward", SERVICE, f"{web}:80")
+
+        move = ["--constraint-rm", "node.hostname==w1", "--constraint-add", "node.hostname==w2"]
+        shell.cluster.swarmpy("service", "update", "-d", *move, "--env-add", "VERSION=next", SERVICE)
+        wait_until(
+            lambda: [row["Node"] for row in shell.cluster.tasks(SERVICE)] == ["w2"], 45, "it has moved"
+        )
+        assert b"version=next" in shell.exchange(web, get)
+        shell.expect(process.stderr.fileno(), b"Now forwarding to")
+
+
+@pytest.mark.full
+@pytest.mark.destructive
+def test_losing_the_node_is_an_error(shell: Shell) -> None:
+    command = ("exec", shell.name, "sh", "-c", "echo started; sleep 1000")
+    shell.script("dd if=/dev/zero of=/big bs=1M count=64")
+    with ExitStack() as stack:
+        sessions = [stack.enter_context(shell.started(cli, *command)) for cli in CLIS]
+        for process in sessions:
+            shell.expect(process.stdout.fileno(), b"started")
+        # The copy comes last, because the Engine locks the container until its archive has been read.
+        copy = stack.enter_context(shell.started("swarmpy", "cp", f"{SERVICE}:/big", "-"))
+        shell.expect(copy.stdout.fileno(), b"big")
+        shell.cluster.kill("w1", "daemon")
+        for process in (*sessions, copy):
+            _, errors = process.communicate(timeout=shell.timeout)
+            assert process.returncode == 1
+            assert (b"incomplete" if process is copy else b"lost the connection to node w1") in errors
