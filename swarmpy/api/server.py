@@ -32,6 +32,7 @@ from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.resources.stacks import StacksApi
 from swarmpy.api.resources.stats import StatsApi
+from swarmpy.api.resources.summary import SummaryApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
@@ -172,6 +173,7 @@ class ApiServer:
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
             ProgressApi(context),
+            SummaryApi(context),
             StatsApi(context),
             VolumesApi(context),
             ImagesApi(context),

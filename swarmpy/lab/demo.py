@@ -213,6 +213,7 @@ class LoadProcess:
 
 def _print_next_steps(lab: Lab) -> None:
     exe = shlex.quote(_executable())
+    host = shlex.quote(labs.shell_exports(lab, lab.node("m1"))["SWARMPY_HOST"])
     print(
         f"""
 The cluster is still running. Things to try:
@@ -228,6 +229,10 @@ The cluster is still running. Things to try:
 To remove the cluster:
 
   {_cleanup_command()}
+
+To see the cluster in a browser, run this and open the URL that it prints:
+
+  {exe} -H {host} dashboard
 """
     )
 

@@ -44,6 +44,7 @@ TOP_LEVEL = {
         "Forward local TCP ports to a task on any node",
         "swarmpy.cli.commands.task_access.table",
     ),
+    "dashboard": ("Serve a web UI for the cluster on this machine", "swarmpy.cli.commands.system.table"),
     "doctor": ("Check the health of this host and its node", "swarmpy.cli.commands.system.table"),
     "install": (
         "Install the daemon as a systemd service, or upgrade it",

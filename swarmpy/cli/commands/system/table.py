@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, STRING, choice
+from swarmpy.cli.parser.values import BOOL, STRING, UINT, choice
 
 _DRY_RUN = Flag("dry-run", BOOL, "Print the changes without making them")
 
@@ -36,6 +36,15 @@ GROUP = CommandGroup(
             flags=(
                 Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template"),
                 Flag("no-stream", BOOL, "Print one sample of each task and exit"),
+            ),
+        ),
+        Command(
+            "dashboard",
+            "Serve a web UI for the cluster on this machine",
+            "swarmpy.web.command:dashboard",
+            flags=(
+                Flag("port", UINT, "Port to listen on, on 127.0.0.1 (default: any free port)", short="p"),
+                Flag("read-only", BOOL, "Refuse all changes to the cluster"),
             ),
         ),
         Command(

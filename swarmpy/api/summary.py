@@ -1,0 +1,188 @@
+"""Compact rows that describe a cluster, and the rows that changed between two cluster states.
+
+Rows are built field by field, so no environment variable, secret, token or key can appear in one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from swarmpy.api.render import Json
+from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
+from swarmpy.plan.failures import find_failing, is_failure
+from swarmpy.plan.features import stall_reason
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots
+from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.plan.stack import NAMESPACE_LABEL
+from swarmpy.ports import ManagersView
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import changed_ids
+
+TABLES = ("nodes", "services", "tasks", "networks", "secrets", "configs")
+Row = tuple[str, str, Json | None]
+"""A table, an ID and the row, which is None if the object is gone."""
+
+
+class Summary:
+    """The rows that one client has. An update costs in proportion to the services that changed."""
+
+    def __init__(self) -> None:
+        self._state = ClusterState()
+        self._rows: dict[str, dict[str, Json]] = {table: {} for table in TABLES}
+        self._failing: set[str] = set()
+        """Services that recover as time passes, without any change to the cluster state."""
+
+    def update(self, now: int, state: ClusterState, managers: ManagersView) -> Iterator[Row]:
+        """Yield the rows that differ from those yielded before. The iterator must be exhausted."""
+        old, self._state = self._state, state
+        for table, key, row in self._candidates(now, old, state, managers):
+            rows = self._rows[table]
+            if rows.get(key) == row:
+                continue
+            if row is None:
+                del rows[key]
+            else:
+                rows[key] = row
+            yield table, key, row
+
+    def _candidates(
+        self, now: int, old: ClusterState, new: ClusterState, managers: ManagersView
+    ) -> Iterator[Row]:
+        nodes = changed_ids(old.nodes, new.nodes)
+        for key in nodes | {node.id for node in new.nodes if node.manager_address}:
+            node = new.nodes.get(key)
+            yield "nodes", key, _node(new, node, managers) if node else None
+        services = changed_ids(old.services, new.services)
+        tasks = changed_ids(old.tasks, new.tasks)
+        tasks.update(task_id for key in services for task_id in new.task_map_of(key) or ())
+        for key in tasks:
+            if task := new.tasks.get(key) or old.tasks.get(key):
+                services.add(task.service_id)
+                is_live = key in new.tasks and task.status.state <= TaskState.RUNNING
+                yield "tasks", key, _task(new, task) if is_live else None
+        if nodes:
+            services.update(service.id for service in new.services if service.view.is_global)
+        for key in services | self._failing:
+            service = new.services.get(key)
+            row = _service(now, new, service) if service else None
+            (self._failing.add if row and row["failing"] else self._failing.discard)(key)
+            yield "services", key, row
+        for key in changed_ids(old.networks, new.networks):
+            network = new.networks.get(key)
+            yield "networks", key, _network(network) if network and new.is_listed(NETWORK, network) else None
+        yield from self._files(old, new)
+
+    def _files(self, old: ClusterState, new: ClusterState) -> Iterator[Row]:
+        """Yield all secrets or configs if one has changed, because a new revision hides the one before."""
+        kinds: tuple[Any, ...] = (SECRET, CONFIG)
+        for kind in kinds:
+            if changed_ids(old.table(kind), new.table(kind)):
+                listed = {item.id: _file(item) for item in new.listed(kind)}
+                for key in listed.keys() | self._rows[kind.table].keys():
+                    yield kind.table, key, listed.get(key)
+
+
+def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
+    about, manager, stalled = node.description, "", ""
+    if node.id == managers.leader:
+        manager = "leader"
+    elif node.manager_address:
+        stalled = stall_reason(state.cluster.feature_level if state.cluster else 0, about)
+        manager = "reachable" if node.id in managers.reachable and not stalled else "unreachable"
+    return {
+        "name": node.hostname,
+        "role": node.role.api_name,
+        "manager": manager,
+        "state": node.status.state.api_name,
+        "since": node.status.since,
+        "availability": node.view.availability,
+        "message": node.status.message,
+        "problem": about.problem or stalled,
+        "address": node.status.address,
+        "platform": f"{about.os}/{about.architecture}",
+        "nano_cpus": about.nano_cpus,
+        "memory_bytes": about.memory_bytes,
+        "engine_version": about.engine_version,
+        "swarmpy_version": about.swarmpy_version,
+        "labels": node.view.labels,
+    }
+
+
+def _service(now: int, state: ClusterState, service: Service) -> Json:
+    spec, tasks = service.view, state.tasks_of(service.id)
+    counts, update = compute_progress(state, service), service.update
+    failing = None
+    if any(task.not_before or is_failure(task) for task in tasks):
+        failing = find_failing(now, state, service, service_slots(state, service))
+    waiting = (task for task in tasks if task.status.state < TaskState.ASSIGNED)
+    files = spec.task_template.container.files
+    return {
+        "name": service.name,
+        "stack": spec.labels.get(NAMESPACE_LABEL, ""),
+        "image": spec.task_template.container.image,
+        "mode": spec.mode.api_name,
+        "job": not mode_of(service).rolling,
+        "version": max(item.version for item in (service, *tasks)),
+        "updated_at": service.updated_at,
+        "total": counts.total,
+        "running": counts.running,
+        "current": counts.current,
+        "completed": counts.completed,
+        "finished": 0 if counts.converged else count_finished_slots(state, service),
+        "converged": counts.converged,
+        "update": update and {"state": update.state, "message": update.message},
+        "can_roll_back": bool(service.previous_spec),
+        "failing": failing.summary if failing else "",
+        "pending": next((task.status.err for task in waiting if task.desired <= TaskState.RUNNING), ""),
+        "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
+        "networks": {network.target: "" for network in spec.task_template.networks}
+        | {vip.network_id: vip.address for vip in service.vips},
+        "secrets": sorted({file.name for file in files if file.kind == "secret"}),
+        "configs": sorted({file.name for file in files if file.kind == "config"}),
+    }
+
+
+def _task(state: ClusterState, task: Task) -> Json:
+    """Render a task that has not stopped. There are many, so fields that are empty are left out."""
+    service, reserved = state.services.get(task.service_id), task.view.resources.reservations
+    row = {
+        "name": f"{task.service_name}.{task.slot}" if task.slot else task.service_name,
+        "service": task.service_id,
+        "node": task.node_id,
+        "state": task.status.state.api_name,
+        "desired": task.desired.api_name,
+        "outdated": service is not None and is_dirty(service, task, state.nodes.get(task.node_id)),
+        "nano_cpus": reserved.nano_cpus,
+        "memory_bytes": reserved.memory_bytes,
+        "networks": [network.network_id for network in task.networks],
+    }
+    return {key: value for key, value in row.items() if value}
+
+
+def _network(network: Network) -> Json:
+    spec = network.view
+    flags = {
+        "ingress": spec.ingress,
+        "internal": spec.internal,
+        "attachable": spec.attachable,
+        "encrypted": spec.encrypted,
+    }
+    return {
+        "name": network.name,
+        "stack": spec.labels.get(NAMESPACE_LABEL, ""),
+        "subnets": [subnet.subnet for subnet in network.subnets],
+        "flags": [name for name, is_set in flags.items() if is_set],
+    }
+
+
+def _file(item: StoredFile) -> Json:
+    return {
+        "name": item.name,
+        "stack": item.view.labels.get(NAMESPACE_LABEL, ""),
+        "revision": item.revision,
+        "created_at": item.created_at,
+    }

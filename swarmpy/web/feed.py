@@ -1,0 +1,162 @@
+"""One copy of the cluster's summary and recent events, shared by all open pages.
+
+The daemon serves two streams however many pages are open, and none while no page is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+
+from swarmpy.web.upstream import Json, RequestError, Upstream, read_lines
+
+MAX_EVENTS = 500
+MAX_BACKLOG = 64
+"""Messages that a page may fall behind before it is sent a snapshot instead."""
+RETRY_DELAY = 1.0
+SILENCE_TIMEOUT = 15.0
+"""Seconds without a summary after which the connection counts as lost. The daemon waits 10 s for a leader."""
+EVENT_BATCH_DELAY = 0.1
+_EVENTS_QUERY = {"since": "1", "filters": json.dumps({"scope": ["swarm"]})}
+
+
+class Feed:
+    """Follows the daemon and publishes JSON messages.
+
+    A message has changed rows by table, new `events`, or a `problem` with the connection, which is null once
+    it is over. One with `reset` replaces everything that a page has.
+    """
+
+    def __init__(self, upstream: Upstream) -> None:
+        self._upstream = upstream
+        self._summary: Json = {}
+        self._problem: Json | None = None
+        self._events: dict[bytes, Json] = {}
+        """By the daemon's line, which identifies an event that is sent again after a reconnection."""
+        self._event_count = 0
+        self._new_events: list[Json] = []
+        self._queues: set[asyncio.Queue[str]] = set()
+        self._followers: list[asyncio.Task[None]] = []
+
+    async def messages(self) -> AsyncGenerator[str, None]:
+        """Yield a snapshot as soon as there is one, and then the changes."""
+        queue: asyncio.Queue[str] = asyncio.Queue()
+        if not self._queues:
+            self._summary, self._problem = {}, None
+            self._followers = [
+                asyncio.create_task(self._follow_summary()),
+                asyncio.create_task(self._follow_events()),
+            ]
+        elif self._summary or self._problem:
+            queue.put_nowait(self._snapshot())
+        self._queues.add(queue)
+        try:
+            while True:
+                yield await queue.get()
+        finally:
+            self._queues.remove(queue)
+            if not self._queues:
+                for task in self._followers:
+                    task.cancel()
+                await asyncio.wait(self._followers)
+
+    def _snapshot(self) -> str:
+        state = {"reset": True, **self._summary} if self._summary else {}
+        return _encode({**state, "problem": self._problem, "events": list(self._events.values())})
+
+    def _publish(self, text: str) -> None:
+        for queue in self._queues:
+            if queue.qsize() < MAX_BACKLOG:
+                queue.put_nowait(text)
+                continue
+            while not queue.empty():
+                queue.get_nowait()
+            queue.put_nowait(self._snapshot())
+
+    def _report(self, kind: str, message: str) -> None:
+        self._problem = {"kind": kind, "message": message}
+        self._publish(_encode({"problem": self._problem}))
+
+    async def _follow_summary(self) -> None:
+        while True:
+            try:
+                await self._read_summary()
+            except RequestError as error:
+                if error.status == 404:
+                    self._report("daemon", "this manager is too old for the dashboard: upgrade it to 0.2.0")
+                else:
+                    self._report("cluster" if error.status == 503 else "daemon", error.message)
+            await asyncio.sleep(RETRY_DELAY)
+
+    async def _read_summary(self) -> None:
+        path, is_first = "/swarmpy/v1/summary", True
+        async with (
+            self._upstream.open("GET", path, {"watch": "true"}, timeout=SILENCE_TIMEOUT) as response,
+            aclosing(read_lines(response)) as lines,
+        ):
+            async for line in lines:
+                message = json.loads(line)
+                if "error" in message:
+                    self._report("cluster", message["error"])
+                    continue
+                self._problem = None
+                if is_first:
+                    self._summary, is_first = message, False
+                    self._publish(self._snapshot())
+                else:
+                    self._merge(message)
+                    self._publish(_encode({**message, "problem": None}))
+
+    def _merge(self, message: Json) -> None:
+        for name, value in message.items():
+            if not isinstance(value, dict):
+                self._summary[name] = value
+                continue
+            rows = self._summary.setdefault(name, {})
+            for key, row in value.items():
+                if row is None:
+                    rows.pop(key, None)
+                else:
+                    rows[key] = row
+
+    async def _follow_events(self) -> None:
+        while True:
+            with suppress(RequestError):  # the summary's stream reports it
+                async with (
+                    self._upstream.open("GET", "/events", _EVENTS_QUERY, timeout=None) as response,
+                    aclosing(read_lines(response)) as lines,
+                ):
+                    async for line in lines:
+                        self._add_event(line)
+            await asyncio.sleep(RETRY_DELAY)
+
+    def _add_event(self, line: bytes) -> None:
+        event = json.loads(line)
+        if event.get("scope") != "swarm" or line in self._events:
+            return
+        attributes = event["Actor"]["Attributes"]
+        self._event_count += 1
+        self._events[line] = row = {
+            "number": self._event_count,
+            "at": event["timeNano"],
+            "type": event["Type"],
+            "action": event["Action"],
+            "id": event["Actor"]["ID"],
+            "name": attributes.pop("name", ""),
+            "attributes": attributes,
+        }
+        if len(self._events) > MAX_EVENTS:
+            del self._events[next(iter(self._events))]
+        if not self._new_events:
+            asyncio.get_running_loop().call_later(EVENT_BATCH_DELAY, self._flush_events)
+        self._new_events.append(row)
+
+    def _flush_events(self) -> None:
+        events, self._new_events = self._new_events, []
+        self._publish(_encode({"events": events[-MAX_EVENTS:]}))
+
+
+def _encode(message: Json) -> str:
+    return json.dumps(message, separators=(",", ":"))

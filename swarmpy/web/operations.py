@@ -1,0 +1,140 @@
+"""The allow-list of what a page can ask for. No path, query or spec from a page reaches the daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+
+from swarmpy.web import specs
+from swarmpy.web.upstream import Json, RequestError, Upstream
+
+MAX_REPLICAS = 100_000
+UPDATE_ATTEMPTS = 3
+_VOLUME_FIELDS = ("name", "node", "driver", "status", "services", "containers", "created_at")
+_CONFLICT = "update out of sequence"
+
+
+async def service_details(upstream: Upstream, service_id: str) -> Json:
+    """Return a service's settings, last change, task history and explanation."""
+    service, tasks, explanation = await asyncio.gather(
+        upstream.get(f"/services/{service_id}"),
+        upstream.get("/tasks", filters=json.dumps({"service": [service_id]})),
+        upstream.get("/swarmpy/v1/explain", ref=service_id),
+    )
+    spec, previous = service["Spec"], service.get("PreviousSpec")
+    return {
+        "settings": specs.settings(spec),
+        "changes": specs.differences(previous, spec) if previous else [],
+        "revision": specs.revision(service),
+        "tasks": [_task(task) for task in tasks],
+        "explain": explanation,
+    }
+
+
+def _task(task: Json) -> Json:
+    status = task["Status"]
+    return {
+        "id": task["ID"],
+        "slot": task.get("Slot", 0),
+        "node": task.get("NodeID", ""),
+        "image": task["Spec"]["ContainerSpec"]["Image"],
+        "state": status["State"],
+        "desired": task["DesiredState"],
+        "error": status.get("Err", ""),
+        "exit_code": status.get("ContainerStatus", {}).get("ExitCode"),
+        "created_at": task["CreatedAt"],
+        "since": status["Timestamp"],
+    }
+
+
+async def service_stats(upstream: Upstream, service_id: str) -> Json:
+    """Return one sample of CPU and memory usage for each running task."""
+    stats: Json = await upstream.get("/swarmpy/v1/stats", service=service_id)
+    return stats
+
+
+async def volumes(upstream: Upstream, _id: str) -> Json:
+    """Return the volumes of all nodes."""
+    listed = await upstream.get("/swarmpy/v1/volumes")
+    rows = [{field: volume[field] for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
+    return {"volumes": rows, "unreachable": listed["unreachable"]}
+
+
+async def _update(upstream: Upstream, path: str, edit: Callable[[Json], None], **query: str) -> Json:
+    """Read a service or node, edit it and write its spec back. Starts again if it changed in between."""
+    attempts = UPDATE_ATTEMPTS
+    while True:
+        item = await upstream.get(path)
+        edit(item)
+        version = str(item["Version"]["Index"])
+        try:
+            reply = await upstream.post(f"{path}/update", item["Spec"], version=version, **query)
+        except RequestError as error:
+            attempts -= 1
+            if _CONFLICT not in error.message or not attempts:
+                raise
+        else:
+            return {"warnings": (reply or {}).get("Warnings") or []}
+
+
+async def scale(upstream: Upstream, service_id: str, body: Json) -> Json:
+    """Set the number of replicas to the body's `replicas`."""
+    replicas = body.get("replicas")
+    if type(replicas) is not int or not 0 <= replicas <= MAX_REPLICAS:
+        raise RequestError(400, f"invalid number of replicas: use a whole number from 0 to {MAX_REPLICAS:,}")
+
+    def edit(service: Json) -> None:
+        mode = service["Spec"].get("Mode") or {}
+        if any(value is not None for name, value in mode.items() if name != "Replicated"):
+            raise RequestError(400, "cannot scale this service: only replicated services have replicas")
+        service["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
+
+    return await _update(upstream, f"/services/{service_id}", edit)
+
+
+async def restart(upstream: Upstream, service_id: str, _body: Json) -> Json:
+    """Replace all tasks in a rolling update, or run a job again."""
+
+    def edit(service: Json) -> None:
+        template = service["Spec"]["TaskTemplate"]
+        template["ForceUpdate"] = (template.get("ForceUpdate") or 0) + 1
+
+    return await _update(upstream, f"/services/{service_id}", edit)
+
+
+async def roll_back(upstream: Upstream, service_id: str, body: Json) -> Json:
+    """Return to the previous spec, if the service is still at the `revision` that the user has seen."""
+
+    def check(service: Json) -> None:
+        if body.get("revision") != specs.revision(service):
+            raise RequestError(409, "not rolled back: the service has changed meanwhile; review it again")
+
+    return await _update(upstream, f"/services/{service_id}", check, rollback="previous")
+
+
+def _set_availability(availability: str) -> Action:
+    async def action(upstream: Upstream, node_id: str, _body: Json) -> Json:
+        def edit(node: Json) -> None:
+            node["Spec"]["Availability"] = availability
+
+        return await _update(upstream, f"/nodes/{node_id}", edit, warnings="true")
+
+    return action
+
+
+Query = Callable[[Upstream, str], Awaitable[Json]]
+Action = Callable[[Upstream, str, Json], Awaitable[Json]]
+
+QUERIES: dict[str, Query] = {
+    "services/{id}": service_details,
+    "services/{id}/stats": service_stats,
+    "volumes": volumes,
+}
+ACTIONS: dict[str, Action] = {
+    "services/{id}/scale": scale,
+    "services/{id}/restart": restart,
+    "services/{id}/rollback": roll_back,
+    "nodes/{id}/drain": _set_availability("drain"),
+    "nodes/{id}/activate": _set_availability("active"),
+}

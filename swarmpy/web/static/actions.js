@@ -1,0 +1,110 @@
+// Buttons that change the cluster. Each asks for confirmation and says what will happen.
+
+import { request } from "./api.js";
+import { inline, loading, notice, tag } from "./components.js";
+import { openDialog, toast } from "./dialog.js";
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { refresh, sorted, store, where } from "./store.js";
+import { changesTable } from "./views/settings.js";
+
+const MAX_REPLICAS = 100000;
+
+function button(label, onclick, isPossible = true) {
+  if (store.session.read_only) return null;
+  return h("button", { key: label, onclick, disabled: !isPossible || Boolean(store.problem) }, label);
+}
+
+async function perform(path, body, message) {
+  toast(message, (await request(path, body)).warnings);
+}
+
+function scale(service) {
+  const attributes = { name: "replicas", type: "number", min: 0, max: MAX_REPLICAS, required: true, autofocus: true };
+  openDialog({
+    title: `Scale ${service.name}`,
+    verb: "Scale",
+    body: () => [
+      h("p", `It has ${count(service.total, "replica")} now.`),
+      h("label.field", "Replicas",
+        h("input", { ...attributes, value: service.total, onfocus: (event) => event.target.select() })),
+    ],
+    submit(form) {
+      const replicas = form.elements.replicas.valueAsNumber;
+      return perform(`services/${service.id}/scale`, { replicas }, `Scaling ${service.name} to ${replicas}`);
+    },
+  });
+}
+
+function restart(service) {
+  const effect = `This replaces its ${count(service.total, "task")} in a rolling update, following its update policy.`;
+  openDialog({
+    title: `Restart ${service.name}?`,
+    verb: "Restart",
+    body: () => h("p", service.job ? "This runs the job again." : effect),
+    submit: () => perform(`services/${service.id}/restart`, {}, `Restarting ${service.name}`),
+  });
+}
+
+function rollBack(service) {
+  let details, failure;
+  request(`services/${service.id}`)
+    .then((reply) => (details = reply), (error) => (failure = error.message))
+    .then(refresh);
+  const preview = () => {
+    const undone = details.changes.map((change) => ({ ...change, old: change.new, new: change.old }));
+    return undone.length ? changesTable(undone, "Now", "After") : h("p", "It is the same as the current one.");
+  };
+  openDialog({
+    title: `Roll back ${service.name}?`,
+    verb: "Roll back",
+    danger: true,
+    body: () => [h("p", "This returns the service to its previous spec."), details ? preview() : loading(failure)],
+    submit() {
+      if (!details) throw new Error("The changes have not loaded yet.");
+      return perform(`services/${service.id}/rollback`, { revision: details.revision }, `Rolling back ${service.name}`);
+    },
+  });
+}
+
+function drainImpact(node) {
+  const tasks = where("tasks", "node", node.id).filter((task) => task.desired === "running");
+  const names = new Set(tasks.map((task) => store.services.get(task.service)?.name).filter(Boolean));
+  const canTakeOver = (other) => other.id !== node.id && other.state === "ready" && other.availability === "active";
+  const effect = `This stops its ${count(tasks.length, "task")}. Replicated tasks move to other nodes if they fit there.`;
+  return [
+    h("p", tasks.length ? effect : "It has no tasks.", " It gets no new tasks until it is activated."),
+    names.size > 0 && inline([...names].sort().map(tag), 12),
+    !sorted("nodes").some(canTakeOver) && notice("warn", "No other node is ready and active."),
+  ];
+}
+
+function drain(node) {
+  openDialog({
+    title: `Drain ${node.name}?`,
+    verb: "Drain",
+    danger: true,
+    body: () => drainImpact(node),
+    submit: () => perform(`nodes/${node.id}/drain`, {}, `Draining ${node.name}`),
+  });
+}
+
+function activate(node) {
+  openDialog({
+    title: `Activate ${node.name}?`,
+    verb: "Activate",
+    body: () => h("p", "The scheduler can place tasks on it again."),
+    submit: () => perform(`nodes/${node.id}/activate`, {}, `Activated ${node.name}`),
+  });
+}
+
+export const serviceActions = (service) => [
+  service.mode === "replicated" && button("Scale", () => scale(service)),
+  button("Restart", () => restart(service)),
+  !service.job && button("Roll back", () => rollBack(service), service.can_roll_back),
+];
+
+export const nodeActions = (node) => [
+  node.availability !== "active" && button("Activate", () => activate(node)),
+  node.availability !== "drain" && button("Drain", () => drain(node)),
+];

@@ -1,0 +1,136 @@
+// The entry point: routing, navigation and the connection banner.
+//
+// A view is a function of ({id, signal}) that returns a render function. It keeps its state in that closure, and
+// `signal` aborts when the user leaves it.
+
+import { adoptToken } from "./api.js";
+import { empty, loading, tag } from "./components.js";
+import { overlays } from "./dialog.js";
+import { h, patch } from "./dom.js";
+import { capitalize, clock, number } from "./format.js";
+import { problems } from "./health.js";
+import { icon } from "./icons.js";
+import { listenForKeys, showShortcuts } from "./keyboard.js";
+import { connect, onRefresh, refresh, store } from "./store.js";
+import { eventsView } from "./views/events.js";
+import { networksView } from "./views/networks.js";
+import { nodesView, nodeView } from "./views/nodes.js";
+import { overviewView } from "./views/overview.js";
+import { secretsView } from "./views/secrets.js";
+import { serviceView } from "./views/service.js";
+import { servicesView } from "./views/services.js";
+import { stacksView, stackView } from "./views/stacks.js";
+import { volumesView } from "./views/volumes.js";
+
+const SECTIONS = [
+  { path: "", title: "Overview", key: "o", list: overviewView },
+  { path: "nodes", title: "Nodes", key: "n", list: nodesView, detail: nodeView },
+  { path: "stacks", title: "Stacks", key: "t", list: stacksView, detail: stackView },
+  { path: "services", title: "Services", key: "s", list: servicesView, detail: serviceView },
+  { path: "networks", title: "Networks", key: "w", list: networksView },
+  { path: "volumes", title: "Volumes", key: "v", list: volumesView },
+  { path: "secrets", title: "Secrets", key: "c", list: secretsView },
+  { path: "events", title: "Events", key: "e", list: eventsView },
+];
+const PROBLEMS = {
+  token: ["Access token needed", "Open the full URL that “swarmpy dashboard” printed. It changes at every start."],
+  server: ["Disconnected from the dashboard", "Check that “swarmpy dashboard” is still running."],
+  daemon: ["Disconnected from the manager"],
+  cluster: ["The cluster is unavailable"],
+};
+const THEME_KEY = "swarmpy.theme";
+
+const notFound = () => () => empty("search", "No such page", h("a", { href: "#/" }, "Go to the overview"));
+let route = null;
+
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
+function navigate() {
+  adoptToken();
+  const [, path = "", id = "", tab = ""] = location.hash.split("/").map(decode);
+  const key = `${path}/${id}`;
+  if (key !== route?.key) {
+    route?.controller.abort();
+    const section = SECTIONS.find((item) => item.path === path);
+    const view = (id ? section?.detail : section?.list) ?? notFound;
+    const controller = new AbortController();
+    route = { key, section, controller, render: view({ id, signal: controller.signal }), isNew: route !== null };
+  }
+  route.tab = tab;
+  refresh();
+}
+
+function toggleTheme() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const theme = (localStorage.getItem(THEME_KEY) ?? system) === "dark" ? "light" : "dark";
+  if (theme === system) localStorage.removeItem(THEME_KEY);
+  else localStorage.setItem(THEME_KEY, theme);
+  applyTheme();
+}
+
+function applyTheme() {
+  document.documentElement.style.colorScheme = localStorage.getItem(THEME_KEY) ?? "";
+}
+
+function sidebar() {
+  const entry = (section) => {
+    const total = section.path ? store[section.path]?.size : problems().length;
+    return h("a", { href: `#/${section.path}`, "aria-current": section === route.section && "page" },
+      icon(section.path || "overview"),
+      section.title,
+      total > 0 && h("span.count", { class: !section.path && "alarm" }, number(total)));
+  };
+  const tool = (name, label, onclick) => h("button.plain", { class: name, title: label, "aria-label": label, onclick }, icon(name));
+  const [tone, state] = store.problem ? ["bad", "Not live"] : store.loaded ? ["ok", "Live"] : ["idle", "Connecting"];
+  return h("aside.sidebar",
+    h("a.brand", { href: "#/" }, h("img", { src: "logo.svg", alt: "" }), "swarmpy"),
+    h("nav", { "aria-label": "Sections" }, SECTIONS.map(entry)),
+    h("footer",
+      h("span.connection", { class: tone, title: store.session?.host }, state),
+      store.session?.read_only && tag("Read-only"),
+      tool("keyboard", "Keyboard shortcuts", () => showShortcuts(SECTIONS)),
+      tool("theme", "Switch between light and dark", toggleTheme)));
+}
+
+function content() {
+  const [title, advice] = PROBLEMS[store.problem?.kind] ?? [];
+  const detail = advice ?? `${capitalize(store.problem?.message ?? "").replace(/\.$/, "")}.`;
+  const retrying = store.problem?.kind === "token" ? "" : " Reconnecting…";
+  if (!store.loaded) return title ? h("div.blocked", { role: "alert" }, empty("alert", title, detail, retrying)) : loading();
+  const stale = ` Showing the state at ${clock(new Date(store.confirmedAt))}.`;
+  return [
+    title && h("div.banner", { role: "alert" }, icon("alert"), h("p", h("strong", `${title}. `), detail, stale, retrying)),
+    h("div.view", { key: route.key, class: title && "stale" }, route.render(route.tab)),
+  ];
+}
+
+function render() {
+  const focusMain = () => document.querySelector("main").focus({ preventScroll: true });
+  patch(document.getElementById("app"), [
+    h("button.skip", { onclick: focusMain }, "Skip to content"),
+    sidebar(),
+    h("main", { tabindex: -1 }, content()),
+    overlays(),
+  ]);
+  const heading = document.querySelector("h1")?.textContent;
+  document.title = heading ? `${heading} · swarmpy` : "swarmpy";
+  if (route.isNew) {
+    route.isNew = false;
+    document.querySelector("dialog")?.close();
+    scrollTo(0, 0);
+    focusMain();
+  }
+}
+
+applyTheme();
+onRefresh(render);
+addEventListener("hashchange", navigate);
+navigate();
+listenForKeys(SECTIONS);
+connect();

@@ -1,0 +1,127 @@
+// The page's copy of the cluster, kept current by the server's feed, and data that views load on demand.
+
+import { request, sleep, stream } from "./api.js";
+
+const TABLES = ["nodes", "services", "tasks", "networks", "secrets", "configs"];
+const MAX_EVENTS = 500;
+const RETRY_DELAY = 1000;
+const collator = new Intl.Collator("en", { numeric: true });
+
+export const store = {
+  ...Object.fromEntries(TABLES.map((table) => [table, new Map()])),
+  /** Newest first. */
+  events: [],
+  session: null,
+  loaded: false,
+  /** Why the data is not live, or null. Its `kind` is token, server, daemon or cluster. */
+  problem: null,
+  /** When the data was last known to be current, by this browser's clock. */
+  confirmedAt: 0,
+  /** The cluster's clock minus this browser's, in ms. */
+  clockOffset: 0,
+};
+
+let render = () => {};
+let isScheduled = false;
+const derived = Object.fromEntries(TABLES.map((table) => [table, new Map()]));
+
+export function onRefresh(callback) {
+  render = callback;
+}
+
+/** Render before the next frame. */
+export function refresh() {
+  if (isScheduled) return;
+  isScheduled = true;
+  requestAnimationFrame(() => {
+    isScheduled = false;
+    render();
+  });
+}
+
+function cached(table, name, compute) {
+  if (!derived[table].has(name)) derived[table].set(name, compute());
+  return derived[table].get(name);
+}
+
+export const byName = (a, b) => collator.compare(a.name, b.name);
+
+/** Return a table's rows, sorted by name. */
+export const sorted = (table) => cached(table, "sorted", () => [...store[table].values()].sort(byName));
+
+/** Return the rows of a table whose `field` is `value`, or is a list that includes it. */
+export function where(table, field, value) {
+  const index = cached(table, `by ${field}`, () => {
+    const groups = new Map();
+    for (const row of store[table].values()) {
+      for (const key of [row[field] ?? []].flat()) {
+        if (groups.has(key)) groups.get(key).push(row);
+        else groups.set(key, [row]);
+      }
+    }
+    return groups;
+  });
+  return index.get(value) ?? [];
+}
+
+function apply(message) {
+  if (message.reset) Object.assign(store, { loaded: true, events: [] });
+  for (const table of TABLES) {
+    if (message.reset) store[table].clear();
+    if (message.reset || message[table]) derived[table].clear();
+    for (const [id, row] of Object.entries(message[table] ?? {})) {
+      if (row) store[table].set(id, Object.assign(row, { id }));
+      else store[table].delete(id);
+    }
+  }
+  if (message.events) {
+    const newest = store.events[0]?.number ?? 0;
+    const added = message.events.filter((event) => event.number > newest);
+    store.events = [...added.reverse(), ...store.events].slice(0, MAX_EVENTS);
+  }
+  if ("problem" in message) store.problem = message.problem;
+  if (message.at && !store.problem) {
+    store.confirmedAt = Date.now();
+    store.clockOffset = message.at / 1e6 - Date.now();
+  }
+  refresh();
+}
+
+/** Follow the feed for as long as the page is open. */
+export async function connect() {
+  for (;;) {
+    try {
+      store.session = await request("session");
+      await stream("feed", apply);
+      store.problem = { kind: "server" };
+    } catch (error) {
+      store.problem = { kind: error.status === 401 ? "token" : "server" };
+    }
+    refresh();
+    await sleep(RETRY_DELAY);
+  }
+}
+
+/**
+ * Load `path` until `signal` aborts, into the `data` and `error` of the object that is returned: every
+ * `interval` ms, and whenever `version()` changes. A hidden page loads nothing, and slow replies slow it down.
+ */
+export function poll(path, signal, { interval, version = () => 0, onData }) {
+  const result = { data: null, error: null };
+  (async () => {
+    while (!signal.aborted) {
+      const [started, seen] = [performance.now(), version()];
+      try {
+        Object.assign(result, { data: await request(path), error: null });
+        onData?.(result.data);
+      } catch (error) {
+        result.error = error.message;
+      }
+      refresh();
+      await sleep(Math.min(Math.max(250, performance.now() - started), interval));
+      const isDue = () => performance.now() - started >= interval || version() !== seen;
+      while (!signal.aborted && (document.hidden || !isDue())) await sleep(100);
+    }
+  })();
+  return result;
+}

@@ -1,0 +1,86 @@
+// All nodes with their tasks as tiles, and the page of one node.
+
+import { nodeActions } from "../actions.js";
+import { badge, card, empty, facts, inline, link, Listing, meter, mono, muted, notice, pageHeader, tag, time } from "../components.js";
+import { h } from "../dom.js";
+import { bytes, capitalize, count, rounded, sum } from "../format.js";
+import { nodeStatus, severity, taskStatus } from "../health.js";
+import { byName, sorted, store, where } from "../store.js";
+import { legend, tiles } from "./tiles.js";
+
+export const roleOf = (node) => (node.manager === "leader" ? "Leader" : capitalize(node.role));
+const labelsOf = (node) => Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
+const cpus = (nanoCpus) => rounded(nanoCpus / 1e9);
+
+function reservations(node, tasks) {
+  const row = (label, field, format) => {
+    const reserved = sum(tasks, (task) => task[field]);
+    return h("div",
+      h("div.split", muted(label), h("span", `${format(reserved)} / ${format(node[field])}`)),
+      meter(node[field], [reserved > 0.9 * node[field] ? "warn" : "accent", reserved]));
+  };
+  return h("div.reservations", row("CPUs reserved", "nano_cpus", cpus), row("Memory reserved", "memory_bytes", bytes));
+}
+
+export function nodesView() {
+  const listing = new Listing("nodes", 24);
+  const nodeCard = (node) => {
+    const tasks = where("tasks", "node", node.id);
+    return h("section.card.node", { key: node.id, "aria-label": node.name, "data-item": true, tabindex: -1 },
+      h("header",
+        h("div.grow", h("h2", link("nodes", node.id)), h("p", `${roleOf(node)} · ${node.address} · ${count(tasks.length, "task")}`)),
+        badge(nodeStatus(node))),
+      tiles(tasks),
+      reservations(node, tasks));
+  };
+  const text = (node) => [
+    node.name, node.address, node.role, node.manager, nodeStatus(node).label, labelsOf(node),
+    where("tasks", "node", node.id).map((task) => task.name),
+  ];
+  return () => {
+    const [shown, pager] = listing.paginate(listing.filter(sorted("nodes"), text));
+    return [
+      pageHeader({ title: "Nodes", actions: listing.filterBox() }),
+      shown.length ? [h("div.grid", shown.map(nodeCard)), legend(), pager] : h("div.card", listing.noMatch()),
+    ];
+  };
+}
+
+const TASK_COLUMNS = [
+  { title: "Task", cell: (task) => h("a", { href: `#/services/${task.service}` }, task.name), sort: (task) => task.name },
+  { title: "Status", cell: (task) => badge(taskStatus(task)), sort: (task) => severity(taskStatus(task)) },
+  { title: "CPUs reserved", cell: (task) => cpus(task.nano_cpus ?? 0), sort: (task) => task.nano_cpus ?? 0, wide: true },
+  { title: "Memory reserved", cell: (task) => bytes(task.memory_bytes ?? 0), sort: (task) => task.memory_bytes ?? 0, wide: true },
+  { title: "ID", cell: (task) => muted(mono(task.id.slice(0, 12))), wide: true },
+];
+
+export function nodeView({ id }) {
+  const listing = new Listing("tasks");
+  return () => {
+    const node = store.nodes.get(id);
+    if (!node) return empty("nodes", "No such node", "It may have been removed.");
+    const status = nodeStatus(node);
+    const tasks = where("tasks", "node", id).toSorted(byName);
+    const details = facts([
+      ["ID", mono(id)],
+      ["State", [capitalize(node.state), node.since > 0 && muted(", changed ", time(node.since))]],
+      ["Availability", capitalize(node.availability)],
+      ["Platform", node.platform],
+      ["Docker Engine", node.engine_version],
+      ["swarmpy", node.swarmpy_version || "Not reported"],
+      ["Labels", inline(labelsOf(node).map(tag), Infinity)],
+    ]);
+    return [
+      pageHeader({ title: node.name, parent: "nodes", status, subtitle: `${roleOf(node)} · ${node.address}`, actions: nodeActions(node) }),
+      status.detail && notice(status.tone, capitalize(status.detail)),
+      h("div.columns",
+        card("Details", null, details),
+        h("div.node", card("Allocation", muted(count(tasks.length, "task")), tiles(tasks, { limit: 500 }), reservations(node, tasks)))),
+      card("Tasks", listing.filterBox(), listing.table(tasks, {
+        columns: TASK_COLUMNS,
+        text: (task) => [task.name, task.id, taskStatus(task).label],
+        whenEmpty: empty("services", "No tasks on this node"),
+      })),
+    ];
+  };
+}

@@ -1,0 +1,121 @@
+"""Asynchronous requests to the daemon, over connections from the CLI's client."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from typing import Any
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+
+from swarmpy.cli.client import REQUEST_TIMEOUT, Client
+from swarmpy.cli.format.daemon_errors import rewrite_docker_commands
+from swarmpy.cli.parser.definitions import CommandError
+
+Json = dict[str, Any]
+UNREACHABLE = 502
+
+
+class RequestError(Exception):
+    """A failure that the page shows, with its HTTP status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status, self.message = status, message
+
+
+class _Connector(aiohttp.BaseConnector):
+    """Opens a connection for each request with `Client.open_socket`, which blocks and is not thread-safe."""
+
+    def __init__(self, client: Client, thread: ThreadPoolExecutor) -> None:
+        super().__init__(force_close=True, limit=0)
+        self._client, self._thread = client, thread
+
+    async def _create_connection(self, req: Any, traces: Any, timeout: Any) -> ResponseHandler:
+        opening = self._thread.submit(self._client.open_socket)
+        try:
+            sock = await asyncio.wrap_future(opening)
+        except asyncio.CancelledError:
+            opening.add_done_callback(_close_unused)
+            raise
+        loop = asyncio.get_running_loop()
+        _, protocol = await loop.create_connection(lambda: ResponseHandler(loop), sock=sock)
+        return protocol
+
+
+def _close_unused(opening: Future[socket.socket]) -> None:
+    if not opening.cancelled() and opening.exception() is None:
+        opening.result().close()
+
+
+class Upstream:
+    """The daemon's API. All methods raise RequestError."""
+
+    def __init__(self, client: Client) -> None:
+        self.host = client.host
+        self._thread = ThreadPoolExecutor(1)
+        self._session = aiohttp.ClientSession("http://swarmpy", connector=_Connector(client, self._thread))
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._session.close()
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    async def get(self, path: str, **query: str) -> Any:
+        """Send a GET request and return the decoded JSON."""
+        async with self.open("GET", path, query) as response:
+            return await response.json(content_type=None)
+
+    async def post(self, path: str, body: Json, **query: str) -> Any:
+        """Send a POST request and return the decoded JSON, or None for an empty body."""
+        async with self.open("POST", path, query, body) as response:
+            return await response.json(content_type=None)
+
+    @asynccontextmanager
+    async def open(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: Json | None = None,
+        *,
+        timeout: float | None = REQUEST_TIMEOUT,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Yield a successful response. `timeout` is how many seconds the daemon may send nothing."""
+        limits = aiohttp.ClientTimeout(sock_read=timeout)
+        try:
+            async with self._session.request(
+                method, path, params=query, json=body, timeout=limits, allow_redirects=False
+            ) as response:
+                if response.status >= 300:
+                    raise RequestError(response.status, _error_message(await response.read()))
+                yield response
+        except CommandError as error:
+            raise RequestError(UNREACHABLE, error.message) from None
+        except TimeoutError:
+            raise RequestError(UNREACHABLE, f"the daemon at {self.host} is not responding") from None
+        except (aiohttp.ClientError, OSError, json.JSONDecodeError):
+            raise RequestError(UNREACHABLE, f"lost the connection to the daemon at {self.host}") from None
+
+
+def _error_message(data: bytes) -> str:
+    try:
+        return rewrite_docker_commands(str(json.loads(data)["message"]))
+    except (ValueError, KeyError, TypeError):
+        return data.decode(errors="replace").strip()
+
+
+async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+    """Yield the complete lines of a response. Unlike with aiohttp's reader, they may have any length."""
+    pending: list[bytes] = []
+    async for chunk in response.content.iter_any():
+        *ends, rest = chunk.split(b"\n")
+        for end in ends:
+            yield b"".join([*pending, end])
+            pending.clear()
+        pending.append(rest)

@@ -1,0 +1,101 @@
+"""The `swarmpy dashboard` process, and headless Chromium to look at it."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from playwright.async_api import Locator, Page, async_playwright, expect
+
+from swarmpy.lab.processes import timeout_scale
+
+CHROMIUM_FLAGS = [
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-quic",
+    "--no-first-run",
+]
+
+
+@asynccontextmanager
+async def dashboard_process(host: str, *flags: str) -> AsyncIterator[str]:
+    """Run the command and yield its URL. It must stop cleanly on Ctrl-C, having printed nothing else."""
+    pipe = asyncio.subprocess.PIPE
+    command = [sys.executable, "-m", "swarmpy", "-H", host, "dashboard", *flags]
+    process = await asyncio.create_subprocess_exec(*command, stdout=pipe, stderr=pipe)
+    try:
+        url = (await process.stdout.readline()).decode().strip()
+        assert url, await process.stderr.read()
+        yield url
+    finally:
+        if process.returncode is None:
+            process.send_signal(signal.SIGINT)
+        out, err = await process.communicate()
+        print(err.decode(), file=sys.stderr)
+    assert (process.returncode, out, len(err.splitlines())) == (0, b"", 1)
+
+
+@asynccontextmanager
+async def browser_page(**options: Any) -> AsyncIterator[Page]:
+    """Yield a blank page. Script errors, CSP violations and requests to other hosts fail the test."""
+    faults: list[str] = []
+    timeout = 45_000 * timeout_scale()
+    expect.set_options(timeout=timeout)
+    async with async_playwright() as playwright:
+        browser = await playwright.chromium.launch(
+            executable_path=shutil.which("chromium"), args=CHROMIUM_FLAGS
+        )
+        context = await browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options})
+        context.set_default_timeout(timeout)
+        context.on("weberror", lambda error: faults.append(str(error.error.stack)))
+        context.on(
+            "console", lambda line: "Content Security Policy" in line.text and faults.append(line.text)
+        )
+        context.on(
+            "request", lambda sent: sent.url.startswith("http://127.0.0.1:") or faults.append(sent.url)
+        )
+        try:
+            yield await context.new_page()
+        finally:
+            print(*faults, sep="\n", file=sys.stderr)
+            await browser.close()
+    assert not faults
+
+
+def region(page: Page, name: str) -> Locator:
+    return page.get_by_role("region", name=name, exact=True)
+
+
+def row(page: Page, text: str) -> Locator:
+    """Return the table rows that have a cell with exactly this text."""
+    return page.locator("tbody tr").filter(has=page.get_by_text(text, exact=True))
+
+
+async def go(page: Page, section: str, item: str = "") -> None:
+    """Open a section from the sidebar, and optionally one of its items."""
+    await page.get_by_role("navigation", name="Sections").get_by_role("link", name=section).click()
+    await expect(page.locator("h1")).to_contain_text(section)
+    if item:
+        await page.locator("main").get_by_role("link", name=item, exact=True).first.click()
+        await expect(page.locator("h1")).to_have_text(item)
+
+
+async def open_tab(page: Page, name: str) -> None:
+    await page.get_by_role("navigation", name="Service").get_by_role("link", name=name).click()
+
+
+async def act(page: Page, verb: str, *, shows: str = "", replicas: int | None = None) -> None:
+    """Press an action's button, check that its dialog shows some text, and confirm."""
+    await page.locator("main").get_by_role("button", name=verb).click()
+    dialog = page.get_by_role("dialog")
+    await expect(dialog).to_contain_text(shows or verb)
+    if replicas is not None:
+        await dialog.get_by_label("Replicas").fill(str(replicas))
+    await dialog.get_by_role("button", name=verb).click()
+    await expect(dialog).to_have_count(0)

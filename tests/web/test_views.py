@@ -1,0 +1,206 @@
+"""The pages in Chromium, against an in-memory cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+
+import pytest
+from msgspec.structs import replace
+from playwright.async_api import Page, expect
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import TaskStatus
+from swarmpy.ports import TaskLogFrame
+from swarmpy.state.changes import Put
+from tests.api.conftest import Rig
+from tests.api.fakes import NO_LEADER
+from tests.web.browser import act, browser_page, go, open_tab, region, row
+from tests.web.conftest import serve, update_service
+
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
+
+SECTIONS = ("Overview", "Nodes", "Stacks", "Services", "Networks", "Volumes", "Secrets", "Events")
+HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
+ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
+
+
+@pytest.fixture
+async def page() -> AsyncIterator[Page]:
+    async with browser_page() as made:
+        yield made
+
+
+async def fits_the_screen(page: Page) -> bool:
+    return await page.evaluate("() => document.documentElement.scrollWidth <= innerWidth")
+
+
+async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page) -> None:
+    control, node = rig.control, next(iter(rig.control.current.nodes))
+    control.evolve([Put(replace(node, description=replace(node.description, hostname=HOSTILE)))])
+    key = await rig.create(
+        Labels={HOSTILE: HOSTILE, "com.docker.stack.namespace": HOSTILE, "long": "x" * 300}
+    )
+    task = control.current.tasks_of(key)[0]
+    control.evolve([Put(replace(task, status=TaskStatus(state=TaskState.FAILED, err=HOSTILE)))])
+    control.settle()
+    data = f"\x1b[31mred\x1b[0m {HOSTILE}\n".encode()
+    control.frames = [TaskLogFrame(task.id, node.id, key, "stdout", data)]
+    await page.set_viewport_size({"width": 375, "height": 700})
+
+    async def shows_text(selector: str) -> None:
+        await expect(page.locator(f"main {selector}", has_text=ESCAPED).first).to_be_visible()
+        assert await page.locator("main img").count() == 0
+        assert not re.search("[\x1b\x07\u202e]", await page.content())
+        assert await fits_the_screen(page)
+
+    async with serve(rig) as url:
+        await page.goto(url)
+        await shows_text(".placement")
+        await go(page, "Nodes", ESCAPED)
+        await shows_text("h1")
+        await go(page, "Stacks", ESCAPED)
+        await expect(row(page, "web")).to_contain_text("Failing")
+        await go(page, "Services", "web")
+        await shows_text(".error-text")
+        for tab, selector in (("Explain", "td"), ("Settings", "dd"), ("Logs", ".text")):
+            await open_tab(page, tab)
+            await shows_text(selector)
+        await expect(page.locator(".text")).to_have_text(f"red {ESCAPED}")
+        for section in SECTIONS:
+            await go(page, section)
+            assert await fits_the_screen(page), section
+
+
+async def test_keyboard_filter_and_focus_across_live_updates(rig: Rig, page: Page) -> None:
+    for number in range(1, 56):
+        await rig.create(Name=f"app{number}", Mode={"Replicated": {"Replicas": 0}})
+    async with serve(rig) as url:
+        await page.goto(url)
+        await expect(page.locator("h1")).to_have_text("Overview")
+        await page.keyboard.type("gs")
+        await expect(page.locator("tbody tr")).to_have_count(50)
+        await page.get_by_role("button", name="Next").click()
+        await expect(page.locator(".pager")).to_contain_text("51–55 of 55")
+        await page.keyboard.type("/app5")
+        await expect(page.locator("tbody tr")).to_have_count(7)
+        await rig.create(Name="app500")
+        await expect(page.locator("tbody tr")).to_have_count(8)
+        await expect(page.get_by_role("searchbox")).to_be_focused()
+        await page.get_by_role("button", name="Tasks").click()
+        await expect(page.locator("th[aria-sort]")).to_have_text("Tasks")
+        await page.keyboard.type("jjk")
+        await expect(row(page, "app5")).to_be_focused()
+        await update_service(rig, "app5", Mode={"Replicated": {"Replicas": 3}})
+        await expect(page.locator("tbody tr").last).to_contain_text("3/3")
+        await expect(row(page, "app5")).to_be_focused()
+        await page.keyboard.press("Enter")
+        await expect(page.locator("h1")).to_have_text("app5")
+
+        scale = page.get_by_role("button", name="Scale")
+        await scale.press("Enter")
+        await expect(page.get_by_label("Replicas")).to_be_focused()
+        await page.keyboard.type("7")
+        await update_service(rig, "app5", Mode={"Replicated": {"Replicas": 4}})
+        await expect(region(page, "Rollout")).to_contain_text("4 of 4")
+        await page.keyboard.press("Enter")
+        await expect(region(page, "Rollout")).to_contain_text("7 of 7")
+        await expect(scale).to_be_focused()
+
+
+async def test_actions_need_confirmation_and_show_errors(rig: Rig, page: Page) -> None:
+    key = await rig.create()
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Services", "web")
+        await expect(page.get_by_role("button", name="Roll back")).to_be_disabled()
+        await page.get_by_role("button", name="Restart").click()
+        await page.get_by_role("button", name="Cancel").click()
+        await act(page, "Scale", replicas=3)
+        assert len(rig.control.commands) == 2
+        await page.get_by_role("button", name="Roll back").click()
+        dialog = page.get_by_role("dialog")
+        await expect(dialog.locator("td")).to_have_text(["Replicas", "3", "2"])
+        await update_service(rig, key, Labels={"a": "b"})
+        await dialog.get_by_role("button", name="Roll back").click()
+        await expect(dialog.get_by_role("alert")).to_contain_text("has changed meanwhile")
+        await page.keyboard.press("Escape")
+        await act(page, "Restart")
+        assert rig.control.current.services[key].view.task_template.force_update == 1
+        await go(page, "Nodes", "host2")
+        await act(page, "Drain", shows="web")
+        await expect(region(page, "Tasks")).to_contain_text("No tasks")
+        await act(page, "Activate")
+        await expect(page.locator(".title .badge")).to_have_text("Ready")
+
+
+async def test_empty_disconnected_and_read_only_states(rig: Rig, page: Page) -> None:
+    alert = page.get_by_role("alert")
+    async with serve(rig, read_only=True) as url:
+        await page.goto(url.partition("#")[0])
+        await expect(alert).to_contain_text("Access token needed")
+        await page.goto(url)
+        await expect(region(page, "Problems")).to_contain_text("No problems")
+        assert "token" not in page.url
+        assert await page.context.cookies() == []
+        await page.reload()
+        for section in ("Stacks", "Secrets", "Volumes", "Events", "Services"):
+            await go(page, section)
+            await expect(page.locator(".empty strong")).to_contain_text("No ")
+
+        await rig.server.stop()
+        await expect(alert).to_contain_text("Disconnected from the manager")
+        await rig.server.start(rig.socket)
+        await rig.create()
+        await go(page, "Services", "web")
+        await expect(alert).to_have_count(0)
+        await expect(page.locator(".page-header button")).to_have_count(0)
+        rig.control.broken = NO_LEADER
+        await expect(alert).to_contain_text("does not have a leader")
+        await expect(page.locator("h1")).to_have_text("web")
+        rig.control.broken = None
+        await expect(alert).to_have_count(0)
+        await rig.call("DELETE", "/services/web")
+        await expect(page.locator("main")).to_contain_text("No such service")
+    await expect(alert).to_contain_text("Disconnected from the dashboard")
+
+
+async def test_theme_follows_the_system_until_it_is_switched(rig: Rig, page: Page) -> None:
+    light, dark, body = "rgb(245, 246, 249)", "rgb(14, 17, 23)", page.locator("body")
+    async with serve(rig) as url:
+        await page.goto(url)
+        await expect(body).to_have_css("background-color", light)
+        await page.emulate_media(color_scheme="dark")
+        await expect(body).to_have_css("background-color", dark)
+        await page.get_by_role("button", name="Switch between light and dark").click()
+        await page.reload()
+        await expect(body).to_have_css("background-color", light)
+
+
+async def test_logs_follow_pause_and_filter(rig: Rig, page: Page) -> None:
+    key = await rig.create()
+    task = rig.control.current.tasks_of(key)[0]
+
+    def write(text: str) -> None:
+        rig.control.follow.put_nowait(TaskLogFrame(task.id, task.node_id, key, "stdout", text.encode()))
+
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Services", "web")
+        await open_tab(page, "Logs")
+        await expect(region(page, "Logs")).to_contain_text("No output yet")
+        write("".join(f"line {number}\n" for number in range(1, 1201)))
+        last = page.locator(".line").last
+        await expect(last).to_contain_text(f"web.{task.slot}line 1200")
+        await expect(last).to_be_in_viewport()
+        assert await page.locator(".line").count() == 1000
+        await page.get_by_role("log").press("Home")
+        follow = page.get_by_role("button", name="Follow")
+        await expect(follow).to_be_visible()
+        write("newest\n")
+        await follow.click()
+        await expect(last).to_contain_text("newest")
+        await page.get_by_role("searchbox").fill("line 777")
+        await expect(page.locator(".line .text")).to_have_text(["line 777"])
+        await open_tab(page, "Overview")
+        await rig.control.readers(0)
