@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 
 from swarmpy.manager.attachments import AttachmentService
+from swarmpy.manager.autoscaler import Autoscaler
 from swarmpy.manager.control import ManagerControl
 from swarmpy.manager.diagnostics import NetworkDiagnostics
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
@@ -269,6 +270,10 @@ class Manager:
                 await self._writer.ready.wait()
                 group.create_task(self._dispatcher.run(), name="dispatcher")
                 group.create_task(self._roles.run(), name="roles")
+                autoscaler = Autoscaler(
+                    self._store, self._streams.open, self._writer.submit, self._writer.now
+                )
+                group.create_task(autoscaler.run(), name="autoscaler")
                 group.create_task(self._reachability.run(), name="reachability")
         except* RaftError as errors:
             logger.info("leader services stopped: reason=%s", errors.exceptions[0])

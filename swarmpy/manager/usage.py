@@ -12,7 +12,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs.base import SECOND
 from swarmpy.model.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
-from swarmpy.ports import Body, Stream
+from swarmpy.ports import Body, RemoteError, Stream
 from swarmpy.state.snapshot import ClusterState
 
 CONNECT_TIMEOUT = 2.0
@@ -52,6 +52,8 @@ class UsageCollector:
                 problem = await self._sample_node(node, tuple(by_node[node.id]), usage.samples)
             except ClusterError as error:
                 problem = error.message
+            except RemoteError as error:
+                problem = f"node {node.hostname}: {error.message}"
             except TimeoutError:
                 problem = f"node {node.hostname} did not answer in time"
             except msgspec.ValidationError as error:

@@ -76,6 +76,16 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
     rollback: str = ""
 
 
+class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-service"):
+    """The autoscaler's count and state for a service at `version`. `reason` explains whichever changes."""
+
+    service: str
+    version: int
+    replicas: int
+    state: str
+    reason: str = ""
+
+
 class RemoveService(Command, frozen=True, kw_only=True, tag="remove-service"):
     """DELETE /services/{id}. `service` is a full ID."""
 
@@ -329,6 +339,7 @@ AnyCommand = (
     | AddPools
     | CreateService
     | UpdateService
+    | AutoscaleService
     | RemoveService
     | ReportTasks
     | CreateFile

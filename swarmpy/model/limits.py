@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+MAX_REPLICAS = 100_000
+"""Replica limit per service; a larger count is assumed to be a typo."""
+
 MAX_PORTS = 1000
 """Maximum published ports per service. Each is stored with every task and adds a rule chain on every node."""
 

@@ -267,6 +267,35 @@ class UpdateStatus(StrictStruct, frozen=True, kw_only=True):
     message: str = ""
 
 
+class AutoscaleDecision(StrictStruct, frozen=True, kw_only=True):
+    """A change of the replica count by the autoscaler. `at` is cluster time in ns."""
+
+    at: int
+    old: int
+    new: int
+    reason: str = ""
+
+
+class AutoscaleStatus(StrictStruct, frozen=True, kw_only=True):
+    """What the autoscaler last did about a service.
+
+    `state` is active, paused or limited, or "" before the first evaluation. `reason` explains the last two.
+    """
+
+    state: str = ""
+    reason: str = ""
+    since: int = 0
+    decisions: tuple[AutoscaleDecision, ...] = ()
+    """The latest decisions, oldest first."""
+    base_version: int = 0
+    """The service's version since which only the autoscaler has changed its spec; 0 for the current one."""
+
+    @property
+    def scaled_at(self) -> int:
+        """When the autoscaler last changed the count, or 0."""
+        return self.decisions[-1].at if self.decisions else 0
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -292,6 +321,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Published ports, with values that the spec left unset allocated."""
     last_execution: int = 0
     """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
+    autoscale: AutoscaleStatus | None = None
 
     @property
     def view(self) -> ServiceSpec:

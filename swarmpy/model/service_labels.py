@@ -12,7 +12,9 @@ from typing import Any
 
 PREFIX = "io.swarmpy."
 
-LABELS: dict[str, tuple[str, tuple[str, ...]]] = {}
+LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
+    "autoscale": ("swarmpy.model.autoscale:parse", ("replicated",)),
+}
 """By name without `PREFIX`: the parser as "MODULE:FUNCTION", and the service modes that allow the label
 (empty for all). A parser takes the value, and raises ValueError with the reason and the remedy.
 """

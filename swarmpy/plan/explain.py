@@ -15,6 +15,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan import liveness, references
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.autoscale.notes import autoscale_notes
 from swarmpy.plan.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator import moves, stop_first, update
@@ -38,7 +39,7 @@ from swarmpy.plan.scheduler.volumes import with_volume_waits
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
 
-FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = ()
+FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (autoscale_notes,)
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model import commands
+from swarmpy.model import autoscale, commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role
@@ -38,12 +38,16 @@ class Feature:
 
 FILES = Feature("secrets and configs", 1)
 JOBS = Feature("jobs", 1)
+AUTOSCALE = Feature("autoscaled services", 1)
 STREAMS = Feature("streams to nodes", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 IMAGES = Feature("pushed images", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
+
+LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE}
+"""The feature that each service label turns on."""
 
 
 def node_level(description: NodeDescription) -> int:
@@ -70,7 +74,10 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [FILES]
         case commands.CreateService() | commands.UpdateService():
             spec = service_view(command.spec)
-            return [*([JOBS] if spec.is_job else []), *used_by_template(spec.task_template)]
+            labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
+            return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
+        case commands.AutoscaleService():
+            return [AUTOSCALE]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.HoldVolume() | commands.RecordVolume():

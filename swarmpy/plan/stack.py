@@ -30,6 +30,7 @@ from swarmpy.model.specs import (
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
@@ -235,6 +236,8 @@ class _DeploymentDraft:
             self.admit("service", name, "create", create)
             return
         spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
+        if policy_of(old.view) and policy_of(service_view(compact_json(spec))):
+            spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one
         if any(
             port.host_ip for port in old.view.ports
         ):  # a port without HostIP would otherwise keep its old one

@@ -51,7 +51,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import codec, messages
+from swarmpy.model import autoscale, codec, messages
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Cluster
@@ -751,6 +751,17 @@ def task_archives(case: tuple[list[tuple[str, bytes, str]], bool]) -> None:
             task_archive.extract(io.BytesIO(data), f"{parent}/target", strip=int(case[1]), warn=str)
         assert {path.name for path in parent.iterdir()} <= {"kept", "target"}
         assert ((parent / "kept").read_text(), (parent / "kept").stat().st_nlink) == ("kept", 1)
+
+
+@target(
+    _joined("max=9,cpu=70", ",min=", ",memory=", ",window=", ",max=", "2", "0", "30s", "%", " ", "-", "²")
+)
+def autoscale_policies(text: str) -> None:
+    with suppress(ValueError):
+        policy = autoscale.parse(text)
+        assert 1 <= policy.min <= policy.max
+        assert policy.cpu > 0 or policy.memory > 0
+        assert autoscale.MIN_WINDOW <= policy.window <= autoscale.MAX_WINDOW
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

@@ -24,9 +24,10 @@ from swarmpy.api.errors import HttpError, log
 from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.kinds import REGISTRY, VOLUME, Kind
+from swarmpy.model.kinds import REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Node, Object, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
@@ -160,6 +161,8 @@ def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for kind in REGISTRY.values():
         if kind.events:
             yield from _diff_kind(kind, old, new)
+    for service, attributes in autoscale_events(old, new):
+        yield _event(SERVICE, "autoscale", service, new.at, attributes)
     for volume, user in newly_left_behind(old, new):
         where = {"node": volume.node_name, "node.id": volume.node_id}
         yield _event(

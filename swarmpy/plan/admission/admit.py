@@ -10,7 +10,18 @@ from collections.abc import Mapping
 
 from swarmpy.model import commands as c
 from swarmpy.plan import features
-from swarmpy.plan.admission import cluster, files, images, network, node, service, standalone, tasks, volume
+from swarmpy.plan.admission import (
+    autoscale,
+    cluster,
+    files,
+    images,
+    network,
+    node,
+    service,
+    standalone,
+    tasks,
+    volume,
+)
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 
@@ -35,12 +46,8 @@ def _admit(
             return _admit_file(now, state, command)
         case c.ReportTasks():
             return tasks.report(now, state, command)
-        case c.CreateService():
-            return service.create(now, state, command)
-        case c.UpdateService():
-            return service.update(now, state, command)
-        case c.RemoveService():
-            return service.remove(now, state, command)
+        case c.CreateService() | c.UpdateService() | c.AutoscaleService() | c.RemoveService():
+            return _admit_service(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
             return _admit_network(now, state, command)
         case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():
@@ -51,6 +58,22 @@ def _admit(
             return _admit_cluster(now, state, command)
         case _:
             return _admit_node(now, state, command, voters)
+
+
+def _admit_service(
+    now: int,
+    state: ClusterState,
+    command: c.CreateService | c.UpdateService | c.AutoscaleService | c.RemoveService,
+) -> tuple[list[Change], c.Result]:
+    match command:
+        case c.CreateService():
+            return service.create(now, state, command)
+        case c.UpdateService():
+            return service.update(now, state, command)
+        case c.AutoscaleService():
+            return autoscale.admit(now, state, command)
+        case c.RemoveService():
+            return service.remove(now, state, command)
 
 
 def _admit_cluster(

@@ -24,9 +24,10 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
-from swarmpy.plan.admission import images, placement, validate
+from swarmpy.plan.admission import autoscale, images, placement, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
+from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
@@ -57,8 +58,9 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
     )
+    service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
     return [Put(service, "service create")], Result(
-        id=service.id, warnings=service_warnings(state, None, service)
+        id=service.id, warnings=warnings + service_warnings(state, None, service)
     )
 
 
@@ -78,10 +80,10 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         raise Unimplemented("service mode change is not allowed")
     if spec.name != service.name:
         raise Unimplemented("renaming services is not supported")
-    if command.version != service.version:
+    if not autoscale.is_in_sequence(service, command.version, spec):
         raise OutOfSequence
     if command.rollback == "previous":
-        rolled_back = _roll_back(now, service)
+        rolled_back = adopt_spec(_roll_back(now, service), service.view.replicas)
         resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
         _check_files(
             state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
@@ -113,8 +115,10 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         update=None,
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
+    stale = command.version != service.version
+    updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
     return [Put(_start_job_iteration(now, state, updated), "service update")], Result(
-        id=service.id, warnings=service_warnings(state, service, updated)
+        id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 
 
@@ -168,6 +172,7 @@ def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpe
         )
     spec = service_view(text)
     validate.check(spec)
+    autoscale.check_targets(spec)
     affinity.check_label(state, spec.labels)
     _check_files(state, spec)
     _check_mesh(state, spec)

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarmpy.model import addressing, service_labels
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
-from swarmpy.model.limits import MAX_PORTS
+from swarmpy.model.limits import MAX_PORTS, MAX_REPLICAS
 from swarmpy.model.specs import (
     ContainerSpec,
     EndpointSpec,
@@ -40,8 +40,6 @@ from swarmpy.plan.volumes import affinity
 MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
 MIN_DURATION_NS = 1_000_000
-MAX_REPLICAS = 100_000
-"""Replica limit per service; a larger count is assumed to be a typo."""
 
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
 """Replaces Docker's `[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*`, which backtracks exponentially on some names."""

@@ -9,6 +9,7 @@ from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.plan.allocator import ports
+from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
@@ -74,9 +75,10 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
         item = state.object(name, key)
         if item is None or REGISTRY[name].removed(item):
             raise FailedPrecondition(f"its {name} {key} was removed")
-    return replace(
+    restored = replace(
         service, spec=service.previous_spec, spec_version=service.previous_spec_version,
         auth=service.previous_auth, previous_spec="", previous_spec_version=0, previous_auth="",
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
         update=UpdateStatus(state=ROLLBACK_STARTED, started_at=now, message=message),
     )  # fmt: skip
+    return adopt_spec(restored, service.view.replicas)

@@ -8,6 +8,7 @@ from typing import Any
 
 from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.commands.service.outcome import idle_rollback_warning, paused_update_warning
+from swarmpy.cli.commands.service.spec import refuse_manual_count
 from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -222,6 +223,7 @@ def _scale_one(client: Client, reference: str, number: str) -> None:
             f'invalid replicas value {number}: strconv.ParseUint: parsing "{number}": value out of range'
         )
     service = client.get(f"/services/{path_segment(reference)}")
+    refuse_manual_count(service["Spec"])
     mode = service["Spec"].setdefault("Mode", {})
     if mode.get("ReplicatedJob") is not None:
         mode["ReplicatedJob"]["TotalCompletions"] = replicas

@@ -22,7 +22,13 @@ def _label_flag(name: str, metavar: str, help_text: str) -> Flag:
     return Flag(name, FlagType(metavar, validate), f'{help_text} ("{OFF}" to turn off; swarmpy extension)')
 
 
-LABEL_FLAGS: tuple[Flag, ...] = ()
+LABEL_FLAGS: tuple[Flag, ...] = (
+    _label_flag(
+        "autoscale",
+        "policy",
+        "Scale by cpu or memory usage in percent, such as min=2,max=10,cpu=70,window=5m",
+    ),
+)
 
 
 def apply_label_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:

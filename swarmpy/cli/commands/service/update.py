@@ -27,6 +27,7 @@ from swarmpy.cli.commands.service.spec import (
     apply_volume_affinity,
     ensure_section,
     get_field,
+    refuse_manual_count,
     set_field,
 )
 from swarmpy.cli.format.human import escape_control
@@ -57,6 +58,8 @@ def update(parsed: ParsedArgs) -> int:
         query["rollback"] = "previous"
     before = copy.deepcopy(service["Spec"])
     apply_update_flags(service["Spec"], parsed)
+    if parsed.has("replicas"):
+        refuse_manual_count(before, service["Spec"])
     for note in list_edit_warnings(before, service["Spec"], parsed):
         warn(f"Warning: {escape_control(note)}")
     for note in mount_notes(parsed.get_list("mount-add")):

@@ -1,0 +1,90 @@
+"""Admission for autoscaled services: the autoscaler's command, and users' updates beside it."""
+
+from __future__ import annotations
+
+import math
+
+from msgspec.structs import replace
+
+from swarmpy.model import autoscale
+from swarmpy.model.commands import AutoscaleService, Result
+from swarmpy.model.errors import InvalidArgument, NotFound, OutOfSequence
+from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
+from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+MAX_DECISIONS = 5
+"""The number of past decisions that a service keeps."""
+
+
+def admit(now: int, state: ClusterState, command: AutoscaleService) -> tuple[list[Change], Result]:
+    """Record the autoscaler's count and status. Raises ClusterError if the service changed meanwhile."""
+    service = state.services.get(command.service)
+    if service is None:
+        raise NotFound(f"service {command.service} not found")
+    if command.version != service.version:
+        raise OutOfSequence
+    status, reason = service.autoscale or AutoscaleStatus(), command.reason
+    decisions = status.decisions
+    if command.replicas != service.view.replicas:
+        decision = AutoscaleDecision(at=now, old=service.view.replicas, new=command.replicas, reason=reason)
+        decisions, reason = (*decisions, decision)[-MAX_DECISIONS:], ""
+    status = AutoscaleStatus(
+        state=command.state,
+        reason=reason,
+        since=now,
+        decisions=decisions,
+        base_version=status.base_version or service.version,
+    )
+    scaled = replace(with_replicas(service, command.replicas), autoscale=status)
+    return [Put(scaled, "service autoscale")], Result(id=service.id)
+
+
+def check_targets(spec: ServiceSpec) -> None:
+    """Reject a valid label whose targets the spec's resources rule out. Raises InvalidArgument."""
+    if autoscale.LABEL not in spec.labels:
+        return
+    for target in targets(spec, autoscale.parse(spec.labels[autoscale.LABEL])):
+        setting = f"autoscale target {target.resource}={target.percent}"
+        if not target.base:
+            raise InvalidArgument(
+                f"{setting} is a percentage of the memory reservation or limit, and the service has neither: "
+                "set --reserve-memory or --limit-memory (deploy.resources in a stack file)"
+            )
+        highest = math.floor(100 * target.limit / target.base / (1 + TOLERANCE))
+        if target.limit and target.percent > highest:
+            raise InvalidArgument(
+                f"{setting} would never add a replica, because the {target.resource} limit keeps usage from "
+                f"exceeding it by {TOLERANCE:.0%}: use at most {highest}, or raise the limit"
+            )
+
+
+def is_in_sequence(service: Service, version: int, spec: ServiceSpec) -> bool:
+    """Return whether `spec`, based on `version`, overwrites no change that its sender has not seen.
+
+    The autoscaler's changes do not count while the spec keeps autoscaling on, because they are preserved.
+    """
+    base = service.autoscale.base_version if service.autoscale and policy_of(spec) else 0
+    return (base or service.version) <= version <= service.version
+
+
+def settle_count(
+    old: Service | None, new: Service, sent: ServiceSpec, *, stale: bool = False
+) -> tuple[Service, tuple[str, ...]]:
+    """Return a created or updated service with the count that it gets, and a warning if it asked for another.
+
+    `sent` is the spec before defaults were applied. If it is `stale`, its count may be an earlier one of the
+    autoscaler's.
+    """
+    asked = sent.mode.replicated.replicas if sent.mode.replicated else None
+    keeps = old is not None and (asked is None or policy_of(old.view) is not None)
+    settled = adopt_spec(new, (old if old and keeps else new).view.replicas)
+    count, unchanged = settled.view.replicas, old.view.replicas if old else 1
+    if stale or asked in (None, count, unchanged):
+        return settled, ()
+    return settled, (
+        f"service {new.name} is autoscaled, so it runs {count} replicas instead of {asked}: change min and "
+        f"max in the label {autoscale.LABEL}, or remove that label",
+    )
