@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import errno
 import grp
+import ipaddress
 import logging
 import os
 import shutil
@@ -47,7 +48,9 @@ from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
+from swarmpy.adapters.wire.errors import parse_address
 from swarmpy.adapters.wire.listener import bind
+from swarmpy.api.metrics.endpoint import MetricsListener
 from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
@@ -57,7 +60,16 @@ from swarmpy.node.node import Node
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor
 from swarmpy.pki.identity import IdentityHolder
-from swarmpy.ports import Balancer, Body, NetworkPorts, RaftMember, ReplicatedLog, RpcTransport, StateMachine
+from swarmpy.ports import (
+    Balancer,
+    Body,
+    NetworkPorts,
+    RaftMember,
+    ReplicatedLog,
+    RpcTransport,
+    StateMachine,
+    TransportError,
+)
 from swarmpy.ports.images import ImagePorts
 
 logger = logging.getLogger("swarmpy")
@@ -240,7 +252,12 @@ def handle_loop_exception(loop: asyncio.AbstractEventLoop, context: dict[str, An
 
 
 async def serve(
-    state_dir: Path, socket: Path, engine_url: str, balancer: str = "auto", group: str = ""
+    state_dir: Path,
+    socket: Path,
+    engine_url: str,
+    balancer: str = "auto",
+    group: str = "",
+    metrics_address: str = "",
 ) -> int:
     """Run the daemon until SIGTERM or SIGINT, and return the exit status."""
     stop, readiness = asyncio.Event(), ReadinessNotifier()
@@ -259,7 +276,7 @@ async def serve(
         return api.accept(access)
 
     deps = SystemDependencies(state_dir, engine_url, balancer, task_api)
-    node = Node(deps)
+    node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
         node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images
     )
@@ -268,6 +285,10 @@ async def serve(
         await api.start(str(socket), group=_group_id(group))
     except OSError as error:
         print(f"swarmpy: cannot serve the API on {socket}: {error}", file=sys.stderr)  # noqa: T201  the log may be redirected
+        return 1
+    metrics = MetricsListener(api.metrics)
+    if metrics_address and not await _start_metrics(metrics, metrics_address):
+        await api.stop()
         return 1
     logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
@@ -282,10 +303,24 @@ async def serve(
         gc_task.cancel()
         host_shutdown = await asyncio.to_thread(is_host_shutting_down)
         logger.info("daemon stopping: host_shutdown=%s", host_shutdown)
+        await metrics.stop()
         await api.stop()
         await node.stop(host_shutdown=host_shutdown)
         await deps.engine.close()
     return 0
+
+
+async def _start_metrics(listener: MetricsListener, address: str) -> bool:
+    """Serve the metrics on a TCP address and return True, or else report why that failed."""
+    try:
+        await listener.start(await bind(address))
+    except TransportError as error:
+        reason = getattr(error.__cause__, "strerror", None) or error
+        message = f"swarmpy: cannot serve metrics on {address}: {reason}; choose another --metrics-addr"
+        print(message, file=sys.stderr)  # noqa: T201  the log may be redirected
+        return False
+    logger.info("serving metrics: address=%s", address)
+    return True
 
 
 def _group_id(name: str) -> int | None:
@@ -330,6 +365,16 @@ def _engine_url(text: str) -> str:
     return text
 
 
+def _metrics_address(text: str) -> str:
+    with suppress(TransportError, ValueError):
+        host, port = parse_address(text)
+        if host:
+            ipaddress.ip_address(host)
+        if port:
+            return text
+    raise argparse.ArgumentTypeError(f"the address must be [IP]:PORT, such as 10.0.0.1:9324, not {text!r}")
+
+
 def parser() -> DockerStyleParser:
     """Build the option parser of `swarmpy daemon`."""
     options = DockerStyleParser(prog="swarmpy daemon", description="Run the node daemon in the foreground")
@@ -348,6 +393,10 @@ def parser() -> DockerStyleParser:
     options.add_argument(
         "--balancer", default="auto", choices=tuple(BALANCERS),
         help="Service load balancer; auto uses nftables and falls back to IPVS (default %(default)s)",
+    )  # fmt: skip
+    options.add_argument(
+        "--metrics-addr", type=_metrics_address, metavar="[IP]:PORT",
+        help="Also serve Prometheus metrics on this TCP address, without authentication",
     )  # fmt: skip
     options.add_argument(
         "--log-level",
@@ -385,7 +434,14 @@ def main(argv: list[str] | None = None) -> int:
     descriptors.raise_nofile_limit()
     try:
         return uvloop.run(
-            serve(options.state_dir, options.socket, options.engine, options.balancer, options.group)
+            serve(
+                options.state_dir,
+                options.socket,
+                options.engine,
+                options.balancer,
+                options.group,
+                options.metrics_addr or "",
+            )
         )
     except KeyboardInterrupt:
         return 0

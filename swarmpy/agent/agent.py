@@ -54,6 +54,7 @@ from swarmpy.ports import (
     Volumes,
 )
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.task_access import TaskAccess
 
 logger = logging.getLogger(__name__)
@@ -237,6 +238,11 @@ class Agent:
     def unknown_node_error(self) -> str:
         """The error from a leader that does not know this node, or ""."""
         return self._session.unknown_node_error
+
+    def metrics(self, manager: ManagerMetrics | None) -> NodeMetrics:
+        """Return the agent's measurements, together with those of the node's manager."""
+        lost = len(self._lost_peers())
+        return NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager)
 
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""

@@ -14,6 +14,7 @@ from aiohttp import web
 from swarmpy.api.audit import with_audit
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
+from swarmpy.api.metrics.endpoint import MetricsApi
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
@@ -88,6 +89,7 @@ class ApiServer:
         self._context = ApiContext(
             local, self._engine, clock, entropy, self._events.watch, state_dir, images=images
         )
+        self.metrics = MetricsApi(local)
         self._http: web.Server | None = None
         self._read_only: web.Server | None = None
         self._connection_router: ConnectionRouter | None = None
@@ -103,7 +105,7 @@ class ApiServer:
         _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
         routes, remote = self._routes(), RemoteContainers(self._context)
-        self.routes = Router(self._wrapped(remote.routes()) + routes)
+        self.routes = Router(self._wrapped(remote.routes()) + routes + self.metrics.routes())
         http = web.Server(
             partial(error_middleware, handler=self.routes.serve),
             request_factory=partial(Request, loop=loop, client_max_size=MAX_BODY_BYTES),
@@ -128,6 +130,10 @@ class ApiServer:
         connection_router = ConnectionRouter(self._engine.path, http, remote.claims)
         self._server = await loop.create_unix_server(connection_router, sock=_listen(path, group))
         self._http, self._connection_router, self._path = http, connection_router, path
+        self.watch_events()
+
+    def watch_events(self) -> None:
+        """Start keeping the cluster's events if this node is a manager, so that `since` finds them."""
         if self._context.local.control is not None:
             self._events.watch(self._context.local.control)
 

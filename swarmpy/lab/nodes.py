@@ -160,13 +160,13 @@ def start_engine(lab: Lab, node: Node) -> None:
     _start_program(lab, node, "engine", [*command, "--pidfile", "/run/docker.pid"], socket)
 
 
-def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = ()) -> None:
+def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = (), options: Sequence[str] = ()) -> None:
     """Start the node's swarmpy daemon and wait until it responds. `wrapper` is prepended to its command
-    line.
+    line, and `options` are appended.
     """
     command = [*wrapper, sys.executable, "-m", "swarmpy", "daemon", "--state-dir", "/var/lib/swarmpy"]
     command += ["--socket", "/run/swarmpy/swarmpy.sock", "--engine", "unix:///run/docker.sock"]
-    command += ["--balancer", lab.balancer]
+    command += ["--balancer", lab.balancer, *options]
     _start_program(lab, node, "daemon", command, swarmpy_socket(lab, node))
 
 

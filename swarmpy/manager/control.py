@@ -25,6 +25,7 @@ from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.usage import UsageCollector
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
+from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result, decode_command
 from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
@@ -47,6 +48,7 @@ from swarmpy.ports import (
     TaskLogFrame,
     TransportError,
 )
+from swarmpy.ports.audit import current_caller
 from swarmpy.state.snapshot import ClusterState
 
 T = TypeVar("T")
@@ -92,14 +94,14 @@ class ManagerControl:
         """Commit the command through the leader and wait until this manager has applied it."""
         if not command.request_id:
             command = replace(command, request_id=random_id(self._entropy.token))
-        maybe_applied = False
+        maybe_applied, caller = False, current_caller.get()
 
         async def attempt() -> Result:
             nonlocal maybe_applied
             try:
                 if self._log.status().role is RaftRole.LEADER:
-                    return await self._writer.submit(command)
-                body = {"command": codec.encode(command)}
+                    return await self._writer.submit(command, caller)
+                body = {"command": codec.encode(command), "caller": msgspec.to_builtins(caller)}
                 reply = await self._leader.call("control.submit", body, timeout=LEADER_WAIT_TIMEOUT)
                 return codec.decode(Result, bytes(reply["result"]))
             except (TransportError, Ambiguous, asyncio.CancelledError):
@@ -176,8 +178,9 @@ class ManagerControl:
         """Serve `control.submit`: commit a command forwarded by a follower."""
         try:
             command = decode_command(bytes(body["command"]))
-            result = await self._writer.submit(command)
-        except (KeyError, TypeError, codec.CodecError) as error:
+            caller = msgspec.convert(body.get("caller"), Caller | None)
+            result = await self._writer.submit(command, caller)
+        except (KeyError, TypeError, codec.CodecError, msgspec.ValidationError) as error:
             raise RemoteError(
                 "InvalidArgument",
                 f"the leader runs swarmpy {__version__}, which does not support this request: upgrade "

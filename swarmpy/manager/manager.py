@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
+import copy
 import logging
 from collections.abc import Callable
 
+from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscaler import Autoscaler
 from swarmpy.manager.control import ManagerControl
@@ -42,6 +45,7 @@ from swarmpy.ports import (
     RpcTransport,
 )
 from swarmpy.ports.images import BlobStore
+from swarmpy.ports.metrics import ManagerMetrics
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -93,7 +97,9 @@ class Manager:
         self._dispatcher = Dispatcher(submit, self._state, clock, log, prober, instance)
         self._reachability = ReachabilityChecker(member_id, log, transport)
         self._roles = RoleManager(member_id, log, store, self._reachability, submit)
-        self._certificates = CertificateService(submit, self._state, clock)
+        self._certificates = CertificateService(
+            submit, self._state, clock, TokenRefusals(self._writer.counters)
+        )
         self._attachments = AttachmentService(submit, self._state)
         notifier = AgentNotifier(lambda: self._dispatcher.sessions)
         self._broker = LogBroker(store, entropy, address, self.leader.call, notifier)
@@ -124,6 +130,12 @@ class Manager:
     def store(self) -> Store:
         """This manager's copy of the cluster state."""
         return self._store
+
+    def metrics(self) -> ManagerMetrics:
+        """Return this manager's measurements."""
+        status = self._log.status()
+        leading = status.role is RaftRole.LEADER and self._writer.ready.is_set()
+        return ManagerMetrics(status, self._store.state, leading, copy.deepcopy(self._writer.counters))
 
     def register(self) -> None:
         """Register the manager's RPC handlers. Must be called before the transport starts listening."""
@@ -168,9 +180,10 @@ class Manager:
         except (OSError, ValueError):
             if not retry:
                 raise
-        self._task = asyncio.create_task(self._follow_leadership(), name="leadership")
+        context = contextvars.Context()  # its work is not that of the API caller who started it
+        self._task = context.run(asyncio.create_task, self._follow_leadership(), name="leadership")
         if self._images is not None:
-            self._images.start(self._store)
+            context.run(self._images.start, self._store)
 
     async def force_new_cluster(self) -> None:
         """Restart as the only manager of the cluster. Raises RaftError if there is no state to keep."""

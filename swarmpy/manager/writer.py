@@ -15,16 +15,20 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from swarmpy.manager.activity import count_changes, log_entries
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
+from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgument, Unavailable
 from swarmpy.model.ids import node_id_of
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
 from swarmpy.plan.liveness import begin_term
 from swarmpy.plan.reconcile import Planner, coalesce
 from swarmpy.plan.types import IncrementalWork, Plan
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
+from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Batch, Change, RequestRecord
 from swarmpy.state.snapshot import ClusterState
 
@@ -70,6 +74,7 @@ class ClusterTime:
 class _PendingCommand:
     command: AnyCommand
     future: asyncio.Future[Result]
+    caller: Caller | None = None
 
 
 @dataclass(slots=True)
@@ -80,6 +85,7 @@ class _DraftBatch:
     changes: list[Change] = field(default_factory=list)
     requests: list[RequestRecord] = field(default_factory=list)
     outcomes: list[tuple[_PendingCommand, Result | ClusterError]] = field(default_factory=list)
+    audit: list[AuditEntry] = field(default_factory=list)
     total_bytes: int = 0
     """Encoded size of `changes`."""
 
@@ -104,18 +110,19 @@ class Writer:
         self.ready = asyncio.Event()
         """Set while commands are accepted."""
         self._time = ClusterTime(clock, store.state)
+        self.counters = LeaderCounters()
 
     def now(self) -> int:
         """Return the cluster time in ns since the epoch."""
         return self._time.now()
 
-    async def submit(self, command: AnyCommand) -> Result:
+    async def submit(self, command: AnyCommand, caller: Caller | None = None) -> Result:
         """Admit and commit a command. Raises ClusterError, which is Unavailable if this is not the leader."""
         if not self._accepting:
             raise Unavailable("this manager is not the leader")
         if len(self._queue) >= MAX_QUEUED_COMMANDS:
             raise Unavailable("the leader is overloaded; try again")
-        pending = _PendingCommand(command, asyncio.get_running_loop().create_future())
+        pending = _PendingCommand(command, asyncio.get_running_loop().create_future(), caller)
         self._queue.append(pending)
         self._arrived.set()
         return await pending.future
@@ -132,6 +139,7 @@ class Writer:
             await self._begin_term(first=first)
             await self._run_in_slices(planner.prepare(self._store.state))
             self._accepting = True
+            self.counters.terms += 1
             self.ready.set()
             wake_at: int | None = self.now()
             while True:
@@ -172,8 +180,7 @@ class Writer:
         failure: ClusterError = Unavailable("the leader stopped before proposing the change; try again")
         try:
             commands = await self._run_in_slices(self._admit_all(now, draft, commands))
-            steps = planner.plan_steps(now, draft.state)
-            plan = await self._run_in_slices(steps) if draft.state.cluster is not None else Plan()
+            plan = await self._plan(planner, now, draft.state)
             planned = take_fitting(
                 plan.changes, MAX_ENTRY_BYTES - draft.total_bytes, min_count=0 if draft.changes else 1
             )
@@ -186,8 +193,9 @@ class Writer:
                 return wake_at
             batch = Batch(based_on=base.version, at=now, changes=changes, requests=tuple(draft.requests))
             entry = self._store.encode_entry(batch)
+            draft.audit += describe_plan(draft.state, planned)
             failure = Ambiguous("the leader stopped or changed while the change was being committed")
-            index, accepted = await self._log.propose(entry)
+            index, accepted = await self._propose(entry, batch, draft.audit)
         except BaseException as error:  # never leave a caller waiting
             if isinstance(error, NotLeaderError):  # the entry was not proposed
                 failure = Unavailable("this manager is no longer the leader")
@@ -198,6 +206,30 @@ class Writer:
             return now
         _resolve_all(draft, index)
         return wake_at
+
+    async def _plan(self, planner: Planner, now: int, state: ClusterState) -> Plan:
+        if state.cluster is None:
+            return Plan()
+        started = self._clock.monotonic()
+        plan = await self._run_in_slices(planner.plan_steps(now, state))
+        self.counters.planning.observe(self._clock.monotonic() - started)
+        return plan
+
+    async def _propose(self, entry: bytes, batch: Batch, audit: list[AuditEntry]) -> tuple[int, bool]:
+        """Propose the encoded batch, and log and count it once it is committed."""
+        before, started = self._store.state, self._clock.monotonic()
+        try:
+            index, accepted = await self._log.propose(entry)
+        except NotLeaderError:
+            raise
+        except BaseException:  # the next leader may yet commit it, and would not log it
+            log_entries(audit, outcome="unknown")
+            raise
+        self.counters.commit.observe(self._clock.monotonic() - started)
+        if accepted:
+            log_entries(audit)
+            count_changes(self.counters, before, self._store.state, batch.changes)
+        return index, accepted
 
     def _admit_all(
         self, now: int, draft: _DraftBatch, commands: list[_PendingCommand]
@@ -246,6 +278,7 @@ class Writer:
                     f"the change is too large: {nbytes} bytes, and the limit is {MAX_ENTRY_BYTES}; "
                     "reduce its size"
                 )
+            draft.audit += describe_command(draft.state, command, changes, pending.caller)
         except ClusterError as error:
             draft.outcomes.append((pending, error))
             return True

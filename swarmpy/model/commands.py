@@ -86,6 +86,12 @@ class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-servic
     reason: str = ""
 
 
+class RestartService(Command, frozen=True, kw_only=True, tag="restart-service"):
+    """POST /swarmpy/v1/services/{id}/restart. `service` is a full ID."""
+
+    service: str
+
+
 class RemoveService(Command, frozen=True, kw_only=True, tag="remove-service"):
     """DELETE /services/{id}. `service` is a full ID."""
 
@@ -340,6 +346,7 @@ AnyCommand = (
     | CreateService
     | UpdateService
     | AutoscaleService
+    | RestartService
     | RemoveService
     | ReportTasks
     | CreateFile

@@ -322,6 +322,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     last_execution: int = 0
     """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
     autoscale: AutoscaleStatus | None = None
+    restart_version: int = 0
+    """The `spec_version` that the last `service restart` made. If it fails, it is never rolled back."""
 
     @property
     def view(self) -> ServiceSpec:

@@ -28,6 +28,7 @@ from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
 from swarmpy.ports import Body, ControlPlane, RaftRole, ReplicatedLog, RpcTransport, TransportError
+from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
 from swarmpy.state.snapshot import ClusterState
 
@@ -53,7 +54,7 @@ class ClusterMember:
     called with the leader's error when this machine turns out to be a copy of another node.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917  callbacks
         self,
         deps: NodeDependencies,
         record: MembershipRecord,
@@ -63,9 +64,10 @@ class ClusterMember:
         moved: Callable[[NodeAddress], Awaitable[None]],
         duplicated: Callable[[str], Awaitable[None]],
         current_address: NodeAddress | None = None,
+        manager_started: Callable[[], None] = lambda: None,
     ) -> None:
         self._duplicated_callback, self._duplicate_error = duplicated, ""
-        self._deps, self._encryptor = deps, encryptor
+        self._deps, self._encryptor, self._manager_started = deps, encryptor, manager_started
         self._removed_callback, self._moved_callback = removed, moved
         self._records = RecordStore(deps.disk, record)
         self._address_monitor = AddressMonitor(deps, self._records, self._peer_addresses, current_address)
@@ -156,6 +158,10 @@ class ClusterMember:
     def managers(self) -> tuple[tuple[str, str], ...]:
         """(node ID, address) of each known manager."""
         return tuple(self._manager_addresses(self._address_monitor.current.advertise))
+
+    def metrics(self) -> NodeMetrics:
+        """Return this node's measurements."""
+        return self._agent.metrics(self._manager.metrics() if self._manager else None)
 
     def _manager_addresses(self, own_address: str) -> list[tuple[str, str]]:
         known = self._agent.managers or self.record.managers
@@ -341,6 +347,7 @@ class ClusterMember:
             await manager.stop()
             raise
         self._manager = manager
+        self._manager_started()
         self._spawn(lambda: self._maintain_membership(manager), "raft-membership")
 
     def _check_log_not_lost(self) -> None:

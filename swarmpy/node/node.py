@@ -33,6 +33,7 @@ from swarmpy.ports import (
     RestoreRequest,
     TransportError,
 )
+from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -70,7 +71,7 @@ LAST_MANAGER = (
 
 
 class Node:
-    """A node's cluster membership. `on_change` is called after the node joins or leaves a cluster."""
+    """A node's cluster membership. `on_change` is called after it joins, leaves or becomes a manager."""
 
     def __init__(self, deps: NodeDependencies, on_change: Callable[[], None] = lambda: None) -> None:
         self._deps, self._on_change = deps, on_change
@@ -107,6 +108,10 @@ class Node:
     def control(self) -> ControlPlane | None:
         """The control plane, or None if this node is not an active manager."""
         return self._member.control if self._member else None
+
+    def metrics(self) -> NodeMetrics | None:
+        """Return this node's measurements, or None if it is in no cluster."""
+        return self._member.metrics() if self._member else None
 
     async def start(self) -> None:
         """Resume the membership stored on disk, if any.
@@ -296,6 +301,7 @@ class Node:
                 self._on_moved,
                 self._on_duplicate,
                 current_address,
+                manager_started=self._on_change,
             )
             await self._member.resume()
         except (OSError, ValueError, TransportError) as error:
@@ -364,6 +370,7 @@ class Node:
                 self._on_removed,
                 self._on_moved,
                 self._on_duplicate,
+                manager_started=self._on_change,
             )
             identity.save(self._deps.disk, encryptor)
             if seed is None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
 from swarmpy.state.snapshot import ClusterState
@@ -87,6 +88,12 @@ def describe_cause(task: Task) -> str:
     if match := _EXIT_ERROR.fullmatch(task.status.err):
         return f"exit code {match[1]}{match[2]}"
     return f"error: {task.status.err}" if task.status.err else "exit code 0"
+
+
+def failure_message(task: Task) -> str:
+    """Return a failed task's error without its health check's output, which may contain anything."""
+    error, found, _ = task.status.err.partition(UNHEALTHY)
+    return error + found or "the container exited with 0"
 
 
 def _current_history(state: ClusterState, service: Service, slot: Slot) -> list[Task]:

@@ -45,6 +45,7 @@ NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay",
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 IMAGES = Feature("pushed images", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
+RESTARTS = Feature("service restarts", 1)
 
 LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE}
 """The feature that each service label turns on."""
@@ -78,6 +79,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.AutoscaleService():
             return [AUTOSCALE]
+        case commands.RestartService():
+            return [RESTARTS]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.HoldVolume() | commands.RecordVolume():

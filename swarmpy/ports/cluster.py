@@ -13,6 +13,7 @@ from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
 from swarmpy.model.usage import Usage
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
+from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.ports.streams import Stream
 from swarmpy.ports.transport import Body
 from swarmpy.state.snapshot import ClusterState
@@ -192,6 +193,9 @@ class LocalNode(Protocol):
     @property
     def control(self) -> ControlPlane | None:
         """The control plane, or None if this node is not an active manager."""
+
+    def metrics(self) -> NodeMetrics | None:
+        """Return this node's measurements, or None if it is in no cluster. Needs no quorum."""
 
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""

@@ -262,6 +262,9 @@ class FakeLocal:
     def view(self) -> NodeView:
         return self.shown
 
+    def metrics(self) -> None:
+        return None
+
     @property
     def control(self) -> FakeControl | None:
         return self.control_plane

@@ -39,6 +39,7 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
 from swarmpy.cli.commands.task_access.port_forward import parse_ports
@@ -52,6 +53,7 @@ from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import autoscale, codec, messages
+from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Cluster
@@ -767,6 +769,22 @@ def autoscale_policies(text: str) -> None:
 @target(st.lists(st.text(max_size=8), max_size=5))
 def compose_commands_round_trip(words: list[str]) -> None:
     assert shortforms.split_words(shlex.join(words)) == words
+
+
+@target(st.text("0123456789.-+:TZhms", max_size=36) | st.datetimes().map(str) | st.text(max_size=8))
+def event_times(text: str) -> None:
+    with suppress(CommandError):
+        assert parse_time("since", text, 10**18) >= 0
+
+
+@target(st.text(min_size=1, max_size=40))
+def audit_values(text: str) -> None:
+    """No value can break the line or add a field."""
+    line = format_line("phrase", {"a": text, "b": 1})
+    value = line.removeprefix("phrase: a=").removesuffix(" b=1")
+    assert line.isascii()
+    assert line.isprintable()
+    assert json.loads(value) == text if value[0] == '"' else not {" ", "=", '"'} & set(value)
 
 
 _COMPOSE_KEYS = st.sampled_from(

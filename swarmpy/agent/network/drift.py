@@ -23,6 +23,8 @@ class DriftLog:
     def __init__(self) -> None:
         self._entries: deque[tuple[float, str, str]] = deque(maxlen=MAX_ENTRIES)
         self._suspected: dict[str, str] = {}
+        self.total = 0
+        """Number of repairs since the agent started."""
 
     def record(self, network_id: str, description: str) -> None:
         """Log and record a repair. `network_id` is "" if no single network is affected."""
@@ -31,6 +33,7 @@ class DriftLog:
             network_id or "-",
             description,
         )
+        self.total += 1
         self._entries.append((asyncio.get_running_loop().time(), network_id, description))
 
     def suspect(self, path: str, description: str) -> None:

@@ -39,6 +39,7 @@ def is_cluster_request(method: str, path: str) -> bool:
     return (
         first in CLUSTER_PREFIXES
         or (method == "GET" and first == "distribution")
+        or bare_path == "/metrics"
         or _is_network_request(method, bare_path)
         or _is_container_request(method, bare_path)
     )

@@ -22,7 +22,9 @@ from swarmpy.api import filters
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, log
 from swarmpy.api.proxy.engine_client import EngineUnavailableError
+from swarmpy.api.request import strict_flag
 from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
+from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Node, Object, Service
@@ -39,6 +41,7 @@ Event = dict[str, Any]
 
 HISTORY_SIZE = 256
 """Number of past cluster events kept for `since`. The Engine keeps the same number."""
+TASK_HISTORY_SIZE = 1024
 MAX_BUFFERED_EVENTS = 1024
 """Number of events that a slow client may fall behind before its stream is closed."""
 RETRY_INTERVAL = 1.0
@@ -64,7 +67,9 @@ class EventHub:
 
     def __init__(self) -> None:
         self.history: deque[Event] = deque(maxlen=HISTORY_SIZE)
-        self._subscribers: set[asyncio.Queue[Event | None]] = set()
+        self.task_history: deque[Event] = deque(maxlen=TASK_HISTORY_SIZE)
+        """Kept apart, so that a crash loop does not push all other events out."""
+        self._subscribers: dict[asyncio.Queue[Event | None], Callable[[Event], bool]] = {}
         self._control: ControlPlane | None = None
         self._task: asyncio.Task[None] | None = None
         self._since: asyncio.Future[int] | None = None
@@ -90,15 +95,17 @@ class EventHub:
         await asyncio.wait({since}, timeout=RETRY_INTERVAL)
         return since.result() if since.done() else None
 
-    def subscribe(self) -> asyncio.Queue[Event | None]:
+    def subscribe(
+        self, wanted: Callable[[Event], bool] = lambda event: event["Type"] != TASK
+    ) -> asyncio.Queue[Event | None]:
         """Return a queue of future events. None marks the end: the hub closed or the reader was too slow."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue(MAX_BUFFERED_EVENTS)
-        self._subscribers.add(queue)
+        self._subscribers[queue] = wanted
         return queue
 
     def unsubscribe(self, queue: asyncio.Queue[Event | None]) -> None:
         """Remove a subscriber's queue."""
-        self._subscribers.discard(queue)
+        self._subscribers.pop(queue, None)
 
     async def close(self) -> None:
         """Stop watching and end all subscribers' streams."""
@@ -123,6 +130,8 @@ class EventHub:
                     continue
                 for event in diff_events(old, new):
                     self._publish(event)
+                for event in diff_task_events(old, new):
+                    self._publish(event)
                 old = new
         finally:
             unwatch()
@@ -142,15 +151,15 @@ class EventHub:
                 await asyncio.sleep(RETRY_INTERVAL)
 
     def _publish(self, event: Event) -> None:
-        self.history.append(event)
-        for queue in list(self._subscribers):
+        (self.task_history if event["Type"] == TASK else self.history).append(event)
+        for queue in [queue for queue, wanted in self._subscribers.items() if wanted(event)]:
             try:
                 queue.put_nowait(event)
             except asyncio.QueueFull:
                 self._end_stream(queue)
 
     def _end_stream(self, queue: asyncio.Queue[Event | None]) -> None:
-        self._subscribers.discard(queue)
+        self._subscribers.pop(queue, None)
         if queue.full():
             queue.get_nowait()
         queue.put_nowait(None)
@@ -234,12 +243,23 @@ def matches(selector: filters.Filters, event: Event) -> bool:
         and selector.match_exact("type", event["Type"])
         and selector.match_exact("scope", event["scope"])
         and "image" not in selector
-        and all(
-            selector.match_prefix(key, event["Actor"]["ID"], attributes.get("name", ""))
-            for key in _OBJECT_FILTERS
-        )
+        and all(selector.match_prefix(key, *_names(event, key)) for key in _OBJECT_FILTERS)
         and selector.match_labels("label", attributes)
     )
+
+
+def _names(event: Event, key: str) -> tuple[str, str]:
+    """Return the ID and name that the filter `key` applies to. A task has a service and a node."""
+    attributes = event["Actor"]["Attributes"]
+    if event["Type"] == TASK:
+        return attributes.get(f"{key}.id", ""), attributes.get(key, "")
+    return event["Actor"]["ID"], attributes.get("name", "")
+
+
+def _is_wanted(selector: filters.Filters, all_tasks: bool, event: Event) -> bool:
+    """Task events other than failures are many and unknown to Docker's clients, so they must be asked for."""
+    hidden = event["Type"] == TASK and event["Action"] != FAIL and not all_tasks
+    return not hidden and matches(selector, event)
 
 
 def parse_time_filter(text: str, param: str) -> int | None:
@@ -284,23 +304,29 @@ class EventsApi:
             await self._hub.wait_started()  # no event may be missed once headers are sent
         elif not await self._is_engine_alive():
             raise HttpError(503, ENGINE_UNAVAILABLE.format(reason="no event source is available"))
-        engine = partial(self._context.engine.events, await self._context.engine_prefix(request))
-        queue, history = self._hub.subscribe(), list(self._hub.history)  # no gap and no overlap
+        engine: Callable[[Mapping[str, str]], Lines] | None = None
+        if selector.match_exact("scope", "local"):  # otherwise the stream does not depend on the Engine
+            engine = partial(self._context.engine.events, await self._context.engine_prefix(request))
+        wanted = partial(_is_wanted, selector, strict_flag(request, "tasks") or TASK in selector.get("type"))
+        queue = self._hub.subscribe(wanted)
+        history = [*self._hub.history, *self._hub.task_history]  # no gap and no overlap
         try:
             response = web.StreamResponse(headers={"Content-Type": "application/json"})
             await response.prepare(request)
             now = self._context.clock.now()
             if since is not None or (until is not None and until <= now):
-                history = [event for event in history if matches(selector, event)]
+                history = [event for event in history if wanted(event)]
                 for line in await self._history(engine, query, history, since or 0, until, now):
                     await response.write(line)
             if until is None or until > now:
                 wait = None if until is None else (until - now) / SECOND
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait):
-                        await self._stream_live(
-                            engine({**query, "since": _format_timestamp(now + 1)}), selector, queue, response
-                        )
+                        if engine is None:
+                            await self._stream_cluster(queue, response)
+                        else:
+                            lines = engine({**query, "since": _format_timestamp(now + 1)})
+                            await self._stream_live(lines, queue, response)
             await response.write_eof()
             return response
         finally:
@@ -315,7 +341,7 @@ class EventsApi:
 
     async def _history(
         self,
-        engine: Callable[[Mapping[str, str]], Lines],
+        engine: Callable[[Mapping[str, str]], Lines] | None,
         query: Mapping[str, str],
         cluster: list[Event],
         since: int,
@@ -331,18 +357,17 @@ class EventsApi:
             for event in cluster
             if since <= event["timeNano"] and (until is None or event["timeNano"] <= until)
         ]
-        with suppress(EngineUnavailableError):
+        if engine is not None:
             bounds = {**query, "since": _format_timestamp(since), "until": _format_timestamp(end_stream)}
-            async with aclosing(engine(bounds)) as lines:
-                history.extend(
-                    [(_event_time(line), line) async for line in lines if not _is_backing_network_event(line)]
-                )
+            with suppress(EngineUnavailableError):
+                async with aclosing(engine(bounds)) as lines:
+                    shown = [line async for line in lines if not _is_backing_network_event(line)]
+                history += ((_event_time(line), line) for line in shown)
         return [line for _, line in sorted(history, key=lambda pair: pair[0])]
 
     async def _stream_live(
         self,
         lines: Lines,
-        selector: filters.Filters,
         queue: asyncio.Queue[Event | None],
         response: web.StreamResponse,
     ) -> None:
@@ -358,7 +383,7 @@ class EventsApi:
                         await response.write(line)
 
         engine = asyncio.create_task(_run_engine_stream(stream_engine()))
-        cluster = asyncio.create_task(self._stream_cluster(selector, queue, response))
+        cluster = asyncio.create_task(self._stream_cluster(queue, response))
         try:
             await asyncio.wait({engine, cluster}, return_when=asyncio.FIRST_COMPLETED)
             if engine.done() and not engine.result():
@@ -368,9 +393,7 @@ class EventsApi:
                 task.cancel()
             await asyncio.gather(engine, cluster, return_exceptions=True)
 
-    async def _stream_cluster(
-        self, selector: filters.Filters, queue: asyncio.Queue[Event | None], response: web.StreamResponse
-    ) -> None:
+    async def _stream_cluster(self, queue: asyncio.Queue[Event | None], response: web.StreamResponse) -> None:
         while True:
             try:
                 async with asyncio.timeout(RETRY_INTERVAL):
@@ -381,8 +404,7 @@ class EventsApi:
                 continue
             if event is None:
                 return
-            if matches(selector, event):
-                await response.write(_line(event))
+            await response.write(_line(event))
 
 
 async def _run_engine_stream(stream: Coroutine[Any, Any, None]) -> bool:

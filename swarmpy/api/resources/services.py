@@ -9,7 +9,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
-from swarmpy.model.commands import CreateService, RemoveService, UpdateService
+from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
@@ -29,6 +29,7 @@ class ServicesApi:
             ("GET", "/services/{id}", self.inspect),
             ("POST", "/services/{id}/update", self.update),
             ("DELETE", "/services/{id}", self.remove),
+            ("POST", "/swarmpy/v1/services/{id}/restart", self.restart),
         ]
 
     async def list(self, request: web.Request) -> web.Response:
@@ -99,6 +100,14 @@ class ServicesApi:
         async with explain_local_networks(self._context):
             result = await self._context.submit(command)
         return render.json_response({"Warnings": list(result.warnings) or None})
+
+    async def restart(self, request: web.Request) -> web.Response:
+        """POST /swarmpy/v1/services/{id}/restart."""
+        state = await self._context.control().read_state()
+        found = lookup.service(state, request.match_info["id"])
+        command = RestartService(request_id=self._context.request_id(request), service=found.id)
+        result = await self._context.submit(command)
+        return render.json_response({"id": found.id, "warnings": list(result.warnings)})
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /services/{id}."""

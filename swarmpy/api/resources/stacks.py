@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
 from swarmpy.api.context import ApiContext, Route, shielded
 from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free, submit_network
@@ -67,7 +68,11 @@ class StacksApi:
             for step in steps:
                 if isinstance(step.command, CreateNetwork):
                     await check_name_free(self._context, step.name)
-            if not dry_run:
+            if dry_run:
+                skip_default_line()
+            else:
+                changes = sum(step.command is not None for step in steps)
+                await audit(request, "stack deploy started", stack=stack.name, changes=changes)
                 await shielded(self._apply(steps, applied))
         except stacks.StackError as error:
             result = {"message": str(error), "kind": error.kind, "name": error.name}

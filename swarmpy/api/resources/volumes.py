@@ -12,6 +12,7 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.api import lookup, render
+from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
@@ -100,9 +101,11 @@ class VolumesApi:
             state, force = await self._context.control().read_state(), strict_flag(request, "force")
             if force and (lost := _record_on_lost_node(state, name, reference)):
                 await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
+                await audit(request, "volume forgotten", volume=name, node=lost.node_name)
             else:
                 node = await self._locate(request, skip_moved=False)
                 await self._operations().remove(name, node, force=force)
+                await audit(request, "volume removed", volume=name, node=node.hostname, force=force)
         return web.Response()
 
     async def move(self, request: web.Request) -> web.StreamResponse:
@@ -113,7 +116,9 @@ class VolumesApi:
         async with output.reporting():
             target = lookup.node(await self._context.control().read_state(), request.query["to"])
             source, operations = await self._locate(request), self._operations(output.emit)
-            await operations.move(request.match_info["id"], source, target, overwrite=overwrite)
+            name = request.match_info["id"]
+            await audit(request, "volume move started", volume=name, node=source.hostname, to=target.hostname)
+            await operations.move(name, source, target, overwrite=overwrite)
         return output.response
 
     async def move_all(self, request: web.Request) -> web.StreamResponse:
@@ -121,6 +126,7 @@ class VolumesApi:
         output = _Output(request, EVENTS)
         async with output.reporting():
             node = lookup.node(await self._context.control().read_state(), request.match_info["id"])
+            await audit(request, "volume moves started", node=node.hostname)
             await self._operations(output.emit).move_all(node)
         return output.response
 
@@ -130,6 +136,7 @@ class VolumesApi:
         name, stop = request.match_info["id"], strict_flag(request, "stop")
         async with output.reporting():
             node = await self._locate(request)
+            await audit(request, "volume export started", volume=name, node=node.hostname)
             await self._operations(output.emit).export(name, node, output.write, stop=stop)
         return output.response
 
@@ -143,6 +150,7 @@ class VolumesApi:
             )
         with plain_errors():
             node = await self._import_target(request)
+            await audit(request, "volume import started", volume=name, node=node.hostname)
             await self._operations().import_(params, node, request.content.iter_any(), stop=stop)
         return render.json_response({"name": name, "node": _node(node)})
 

@@ -30,6 +30,8 @@ TOP_LEVEL = {
     "backup": ("Write an encrypted backup of the cluster state", "swarmpy.cli.commands.backup.table"),
     "restore": ("Restore a cluster from a backup", "swarmpy.cli.commands.backup.table"),
     "info": ("Display information about this node and its cluster", "swarmpy.cli.commands.system.table"),
+    "events": ("Stream the events of the whole cluster", "swarmpy.cli.commands.system.table"),
+    "version": ("Show the versions of the client, daemon and nodes", "swarmpy.cli.commands.system.table"),
     "explain": (
         "Explain the placement of a task or service, or why it is not running",
         "swarmpy.cli.commands.system.table",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from itertools import count
 
+from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.dispatcher.dispatcher import managers_of
 from swarmpy.manager.dispatcher.validation import usable_address
 from swarmpy.model import messages as m
@@ -13,7 +14,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
-from swarmpy.pki.errors import PkiError
+from swarmpy.pki.errors import PkiError, TokenError, WrongClusterError
 from swarmpy.pki.tokens import role_of_token
 from swarmpy.ports import Body, Clock, Peer, RemoteError
 from swarmpy.state.snapshot import ClusterState
@@ -24,8 +25,10 @@ Submit = Callable[[AnyCommand], Awaitable[Result]]
 class CertificateService:
     """Serves `join` and `ca.renew` while this manager is the leader."""
 
-    def __init__(self, submit: Submit, state: Callable[[], ClusterState], clock: Clock) -> None:
-        self._submit, self._state, self._clock = submit, state, clock
+    def __init__(
+        self, submit: Submit, state: Callable[[], ClusterState], clock: Clock, refusals: TokenRefusals
+    ) -> None:
+        self._submit, self._state, self._clock, self._refusals = submit, state, clock, refusals
 
     async def join(self, peer: Peer, body: Body) -> Body:
         """Serve `join`: {token, csr, address, hostname, availability, data_address, listen_port, unfit} ->
@@ -45,6 +48,9 @@ class CertificateService:
             node_id = _node_id(cluster, role, _string_field(body, "csr"))
             certificate = self._issue(cluster, _string_field(body, "csr"), node_id, role)
         except PkiError as error:
+            if isinstance(error, TokenError):
+                reason = "other-cluster" if isinstance(error, WrongClusterError) else "invalid-or-rotated"
+                self._refusals.record(self._clock.monotonic(), peer.address, reason)
             raise RemoteError("InvalidArgument", str(error)) from None
         existing = self._state().nodes.get(node_id)
         if existing is not None and existing.role.api_name != role:

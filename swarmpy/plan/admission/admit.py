@@ -22,6 +22,7 @@ from swarmpy.plan.admission import (
     tasks,
     volume,
 )
+from swarmpy.plan.admission.restart import restart
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 
@@ -46,7 +47,13 @@ def _admit(
             return _admit_file(now, state, command)
         case c.ReportTasks():
             return tasks.report(now, state, command)
-        case c.CreateService() | c.UpdateService() | c.AutoscaleService() | c.RemoveService():
+        case (
+            c.CreateService()
+            | c.UpdateService()
+            | c.AutoscaleService()
+            | c.RestartService()
+            | c.RemoveService()
+        ):
             return _admit_service(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
             return _admit_network(now, state, command)
@@ -63,7 +70,7 @@ def _admit(
 def _admit_service(
     now: int,
     state: ClusterState,
-    command: c.CreateService | c.UpdateService | c.AutoscaleService | c.RemoveService,
+    command: c.CreateService | c.UpdateService | c.AutoscaleService | c.RestartService | c.RemoveService,
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.CreateService():
@@ -72,6 +79,8 @@ def _admit_service(
             return service.update(now, state, command)
         case c.AutoscaleService():
             return autoscale.admit(now, state, command)
+        case c.RestartService():
+            return restart(now, state, command)
         case c.RemoveService():
             return service.remove(now, state, command)
 

@@ -68,6 +68,8 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
     """Return the service with its previous spec restored and cleared, so that two failing specs cannot
     alternate indefinitely. Raises ClusterError if that spec needs something that is no longer available.
     """
+    if service.restart_version == service.spec_version != 0:
+        raise FailedPrecondition("it is a restart, which changed no setting")
     if not service.previous_spec:
         raise FailedPrecondition("there is no previous spec")
     spec = service_view(service.previous_spec)

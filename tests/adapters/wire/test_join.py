@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from swarmpy.adapters.wire import TlsTransport, bootstrap_call, fetch_bundle
+from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.model.commands import AnyCommand, JoinNode, Result
 from swarmpy.model.lifecycle import Role
@@ -21,6 +22,7 @@ from swarmpy.pki.errors import TokenError, WrongClusterError
 from swarmpy.pki.identity import make_key_and_csr
 from swarmpy.pki.tokens import make_token
 from swarmpy.ports import RemoteError
+from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 from tests.adapters.wire.conftest import CLUSTER, NodeFactory, address_of
@@ -43,7 +45,7 @@ class Leader:
         self.nodes: list[Node] = []
         self.tokens = {role: make_token(town.authority.digest()) for role in ("worker", "manager")}
         self.at = address_of(transport)
-        service = CertificateService(self._submit, self._state, town.clock)
+        service = CertificateService(self._submit, self._state, town.clock, TokenRefusals(LeaderCounters()))
         transport.on_call("join", service.join)
         transport.on_call("ca.bundle", self._bundle)
 
@@ -184,3 +186,12 @@ async def test_demoted_node_cannot_regain_role_by_rejoining(leader: Leader) -> N
     leader.nodes = [Node(id=str(given["node_id"]), spec="{}", role=Role.WORKER)]
     with pytest.raises(RemoteError, match="joined as a manager, but its role has since changed"):
         await leader.join(leader.tokens["manager"], csr)
+
+
+async def test_refused_token_is_logged_without_the_token(
+    leader: Leader, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.raises(RemoteError):
+        await leader.join(make_token(leader.authority.digest()), greedy_csr())
+    lines = [record.getMessage() for record in caplog.records if record.name == "swarmpy.audit"]
+    assert lines == ["join token refused: address=127.0.0.1 reason=invalid-or-rotated"]

@@ -71,6 +71,15 @@ GROUP = CommandGroup(
             completes="service",
         ),
         Command(
+            "restart",
+            "Replace the tasks of one or more services with a rolling update",
+            "swarmpy.cli.commands.service.restart:restart",
+            args="SERVICE [SERVICE...]",
+            count=(1, -1),
+            flags=(DETACH, QUIET),
+            completes="service",
+        ),
+        Command(
             "rm",
             "Remove one or more services",
             "swarmpy.cli.commands.service.handlers:remove",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.node.table import FILTERS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING, UINT, choice
 
@@ -15,6 +16,23 @@ GROUP = CommandGroup(
             "info",
             "Display information about this node and its cluster",
             "swarmpy.cli.commands.system.info:info",
+            flags=(Flag("format", STRING, "Format output: 'json', or a Go template", short="f"),),
+        ),
+        Command(
+            "events",
+            "Stream the events of the whole cluster",
+            "swarmpy.cli.commands.system.events:events",
+            flags=(
+                FILTERS,
+                Flag("format", STRING, "Format output: 'json', or a Go template"),
+                Flag("since", STRING, 'Also show past events since a timestamp or a duration ago ("42m")'),
+                Flag("until", STRING, 'Stop at a timestamp or a duration ago ("0s" is now)'),
+            ),
+        ),
+        Command(
+            "version",
+            "Show the versions of the client, daemon and nodes",
+            "swarmpy.cli.commands.system.version:version",
             flags=(Flag("format", STRING, "Format output: 'json', or a Go template", short="f"),),
         ),
         Command(

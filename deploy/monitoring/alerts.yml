@@ -1,0 +1,173 @@
+# Prometheus alert rules for swarmpy. Test changes with `promtool test rules alerts_test.yml`.
+#
+# Rules on the leader's metrics aggregate the instance away, so that an election does not reset their `for`.
+groups:
+  - name: swarmpy
+    rules:
+      - alert: SwarmpyDaemonDown
+        expr: up{job=~"swarmpy.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The daemon on {{ $labels.instance }} cannot be scraped."
+          description: "Check `systemctl status swarmpy` on that node."
+
+      - alert: SwarmpyDaemonUnhealthy
+        expr: swarmpy_daemon_healthy == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The daemon on {{ $labels.instance }} has an error or is in no cluster."
+          description: "Run `swarmpy doctor` on that node."
+
+      - alert: SwarmpyNoLeader
+        expr: count by (job) (up{job=~"swarmpy.*"}) unless max by (job) (swarmpy_raft_has_leader) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No manager of {{ $labels.job }} reports a leader."
+          description: "Running tasks continue, but none is replaced. Bring a majority of the managers back."
+
+      - alert: SwarmpyManagerUnreachable
+        expr: max by (job) (swarmpy_raft_voters - swarmpy_raft_reachable_voters) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has unreachable managers: {{ $value }}."
+          description: "Find them with `swarmpy node ls`, and repair or demote them."
+
+      - alert: SwarmpyQuorumAtRisk
+        expr: |-
+          max by (job) (swarmpy_raft_reachable_voters <= floor(swarmpy_raft_voters / 2) + 1
+          and swarmpy_raft_reachable_voters < swarmpy_raft_voters)
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} loses quorum if one more manager fails."
+          description: "Repair or replace the unreachable managers."
+
+      - alert: SwarmpyFrequentElections
+        expr: sum by (job) (increase(swarmpy_raft_leader_terms_total[15m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader of {{ $labels.job }} keeps changing."
+          description: "Check the managers' CPU, disks and network."
+
+      - alert: SwarmpySlowCommits
+        expr: |-
+          histogram_quantile(0.99, sum by (job, le) (rate(swarmpy_raft_commit_duration_seconds_bucket[10m]))) > 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Raft commits in {{ $labels.job }} are slow."
+          description: "Check the managers' disks and the latency between them."
+
+      - alert: SwarmpyNodeNotReady
+        expr: max by (job, node, node_id) (swarmpy_node_ready) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} is not ready."
+          description: "Repair it, or remove it with `swarmpy node rm`."
+
+      - alert: SwarmpyNodeCannotStartTasks
+        expr: max by (job, node, node_id) (swarmpy_node_problem) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} cannot start tasks."
+          description: "Run `swarmpy doctor` on that node."
+
+      - alert: SwarmpyServiceDown
+        expr: |-
+          max by (job, stack, service) (swarmpy_service_running_replicas{mode!~".*-job"} == 0
+          and swarmpy_service_desired_replicas > 0)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service {{ $labels.service }} has no running task."
+          description: "Run `swarmpy explain {{ $labels.service }}`."
+
+      - alert: SwarmpyServiceDegraded
+        expr: |-
+          max by (job, stack, service) (swarmpy_service_desired_replicas{mode!~".*-job"}
+          - (swarmpy_service_running_replicas > 0)) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Service {{ $labels.service }} lacks replicas: {{ $value }}."
+          description: "Run `swarmpy explain {{ $labels.service }}`."
+
+      - alert: SwarmpyServiceRestarting
+        expr: sum by (job, stack, service) (increase(swarmpy_service_task_restarts_total[10m])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: "The tasks of service {{ $labels.service }} keep restarting."
+          description: "Run `swarmpy service ps {{ $labels.service }}`."
+
+      - alert: SwarmpyUpdatePaused
+        expr: max by (job, stack, service) (swarmpy_service_update_paused) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The update of service {{ $labels.service }} is paused after a failure."
+          description: "Update the service again, or roll it back."
+
+      - alert: SwarmpyTasksPending
+        expr: max by (job) (swarmpy_scheduler_pending_tasks) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has tasks that cannot be scheduled: {{ $value }}."
+          description: "Run `swarmpy explain` on the services that lack replicas."
+
+      - alert: SwarmpyNetworkDrift
+        expr: increase(swarmpy_network_drift_repairs_total[30m]) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: "Another program keeps changing the overlay networks on {{ $labels.instance }}."
+          description: "Run `swarmpy net doctor` to see what was repaired."
+
+      - alert: SwarmpyOverlayPeersUnreachable
+        expr: swarmpy_network_unreachable_peers > 0 unless on (job) max by (job) (swarmpy_nodes{state="down"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach other nodes, although none is down."
+          description: "Run `swarmpy net doctor`."
+
+      - alert: SwarmpyCertificateNotRenewed
+        expr: |-
+          (swarmpy_certificate_expiry_timestamp_seconds - time())
+          / (swarmpy_certificate_expiry_timestamp_seconds - swarmpy_certificate_start_timestamp_seconds) < 0.1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} should have been renewed."
+          description: "Run `swarmpy doctor` on that node. Once it expires, the node must join again."
+
+      - alert: SwarmpyCAExpiring
+        expr: max by (job) (swarmpy_ca_expiry_timestamp_seconds) - time() < 90 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The root certificate of {{ $labels.job }} expires within 90 days."
+          description: "Run `swarmpy swarm ca --rotate`."

@@ -1,0 +1,1 @@
+"""Prometheus metrics: `endpoint` serves them, and `families` declares and computes them."""

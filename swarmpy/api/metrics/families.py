@@ -1,0 +1,204 @@
+"""The Prometheus metrics, computed for each scrape. docs/reference/metrics.md lists them.
+
+Sums over all targets count nothing twice: only the leader reports gauges of the cluster state, and a manager
+counts only what it did as the leader. Labels name nodes and services, but never tasks or errors.
+"""
+
+from __future__ import annotations
+
+import platform
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import accumulate
+
+from cryptography import x509
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from swarmpy import __version__
+from swarmpy.api.render import service_status
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Node, Service
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.stack import NAMESPACE_LABEL
+from swarmpy.ports import NodeView, RaftRole
+from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
+from swarmpy.state.snapshot import ClusterState
+
+Samples = Iterable[tuple[Mapping[str, str], float]]
+"""The labels and the value of each series."""
+
+
+def render(view: NodeView, metrics: NodeMetrics | None) -> bytes:
+    """Return the node's metrics in Prometheus's text format."""
+    registry = CollectorRegistry()
+    registry.register(_NodeCollector(view, metrics))
+    ProcessCollector(registry=registry)
+    return generate_latest(registry)
+
+
+@dataclass(eq=False)
+class _NodeCollector(Collector):
+    view: NodeView
+    metrics: NodeMetrics | None
+
+    def collect(self) -> Iterator[Metric]:
+        yield from _daemon(self.view)
+        if self.metrics is None:
+            return
+        yield from _agent(self.metrics)
+        if (manager := self.metrics.manager) is None:
+            return
+        yield from _raft(manager)
+        yield from _leader_counters(manager)
+        if manager.leading:
+            yield from _cluster(manager.state)
+            yield from _nodes(manager.state)
+            yield from _services(manager.state)
+
+
+def _daemon(view: NodeView) -> Iterator[Metric]:
+    build = {"version": __version__, "python_version": platform.python_version()}
+    yield _gauge("build_info", "The versions of the daemon and its Python.", [(build, 1)])
+    yield _gauge("daemon_healthy", "Whether it is in a cluster and has no error.", view.state == "active")
+    if view.node_id:
+        role = "manager" if view.is_manager else "worker"
+        member = {"node_id": view.node_id, "cluster_id": view.cluster_id, "role": role}
+        yield _gauge("daemon_info", "The node's place in its cluster.", [(member, 1)])
+    if view.certificate_validity is not None:
+        start, end = (instant / SECOND for instant in view.certificate_validity)
+        yield _gauge("certificate_start_timestamp_seconds", "When the node certificate became valid.", start)
+        yield _gauge("certificate_expiry_timestamp_seconds", "When the node certificate expires.", end)
+
+
+def _agent(metrics: NodeMetrics) -> Iterator[Metric]:
+    yield _gauge("agent_connected", "Whether the agent has a session with the leader.", metrics.connected)
+    yield _gauge(
+        "network_unreachable_peers", "Nodes that do not answer overlay probes.", metrics.unreachable_peers
+    )
+    yield _counter(
+        "network_drift_repairs", "Repairs of externally modified kernel network state.", metrics.drift_repairs
+    )
+
+
+def _raft(manager: ManagerMetrics) -> Iterator[Metric]:
+    raft = manager.raft
+    voters = {member.id for member in raft.members if member.voter}
+    yield _gauge("raft_has_leader", "Whether this manager knows a leader.", raft.leader is not None)
+    yield _gauge("raft_is_leader", "Whether this manager is the leader.", raft.role is RaftRole.LEADER)
+    yield _gauge("raft_term", "The current Raft term.", raft.term)
+    yield _gauge("raft_commit_index", "The last log index known to be committed.", raft.commit_index)
+    yield _gauge("raft_applied_index", "The last log index applied to the state.", raft.applied_index)
+    if manager.leading:
+        reachable = voters & {*raft.reachable, raft.leader}
+        yield _gauge("raft_voters", "Voting managers.", len(voters))
+        yield _gauge("raft_reachable_voters", "Voting managers in contact with the leader.", len(reachable))
+
+
+def _leader_counters(manager: ManagerMetrics) -> Iterator[Metric]:
+    counters = manager.counters
+    yield _counter("raft_leader_terms", "Times that this manager became the leader.", counters.terms)
+    yield _histogram("raft_commit_duration_seconds", "Time to commit and apply an entry.", counters.commit)
+    yield _histogram("scheduler_pass_duration_seconds", "Time for one planning pass.", counters.planning)
+    yield _counter("scheduler_assignments", "Tasks assigned to a node.", counters.assignments)
+    yield _counter("join_token_refusals", "Joins refused because of their token.", counters.refused_tokens)
+    # Followers report zeros, so that a new leader's first failures are an increase of an existing series.
+    services = [(service.id, _service_labels(service)) for service in manager.state.services]
+    failures = ((labels, counters.failures[key]) for key, labels in services)
+    restarts = ((labels, counters.restarts[key]) for key, labels in services)
+    yield _counter("service_task_failures", "Tasks that failed or were rejected.", failures)
+    yield _counter("service_task_restarts", "Tasks created to replace one that exited.", restarts)
+
+
+def _cluster(state: ClusterState) -> Iterator[Metric]:
+    states = Counter(task.status.state for task in state.tasks.rows.values())
+    pending = sum(task.desired <= TaskState.RUNNING for task in state.unassigned_tasks())
+    by_state = (({"state": one.api_name}, states[one]) for one in TaskState if one is not TaskState.REMOVE)
+    yield _gauge("tasks", "Tasks by state, including the task history.", by_state)
+    yield _gauge("scheduler_pending_tasks", "Tasks that wait for a node or an address.", pending)
+    if state.cluster is not None and state.cluster.root_cert:
+        roots = x509.load_pem_x509_certificates(state.cluster.root_cert.encode())
+        expiry = min(root.not_valid_after_utc for root in roots).timestamp()
+        yield _gauge("ca_expiry_timestamp_seconds", "When the cluster's root certificate expires.", expiry)
+
+
+def _nodes(state: ClusterState) -> Iterator[Metric]:
+    nodes = [({"node": node.hostname, "node_id": node.id}, node) for node in state.nodes]
+    states = Counter(node.status.state for node in state.nodes)
+    yield _gauge("nodes", "Nodes by state.", (({"state": one.api_name}, states[one]) for one in NodeState))
+    yield _gauge(
+        "node_info", "A node's settings and versions.", ((key | _node_info(node), 1) for key, node in nodes)
+    )
+    yield _gauge(
+        "node_ready",
+        "Whether the node's state is ready.",
+        ((key, node.status.state is NodeState.READY) for key, node in nodes),
+    )
+    yield _gauge(
+        "node_problem",
+        "Whether the node reports that it cannot start tasks.",
+        ((key, bool(node.description.problem)) for key, node in nodes),
+    )
+    yield _gauge(
+        "node_running_tasks",
+        "Tasks that run on the node and should.",
+        ((key, _running_on(state, node)) for key, node in nodes),
+    )
+
+
+def _node_info(node: Node) -> dict[str, str]:
+    return {
+        "role": node.role.api_name,
+        "availability": node.view.availability,
+        "version": node.description.swarmpy_version,
+        "engine_version": node.description.engine_version,
+    }
+
+
+def _running_on(state: ClusterState, node: Node) -> int:
+    return sum(task.status.state == task.desired == TaskState.RUNNING for task in state.tasks_on(node.id))
+
+
+def _services(state: ClusterState) -> Iterator[Metric]:
+    rows = [(_service_labels(item), service_status(state, item), item.update) for item in state.services]
+    desired = ((labels, status["DesiredTasks"]) for labels, status, _ in rows)
+    running = ((labels, status["RunningTasks"]) for labels, status, _ in rows)
+    updates = [(labels, update.state if update else "") for labels, _, update in rows]
+    updating = ((labels, update in ("updating", "rollback_started")) for labels, update in updates)
+    paused = ((labels, update in ("paused", "rollback_paused")) for labels, update in updates)
+    yield _gauge("service_desired_replicas", "Tasks that should run.", desired)
+    yield _gauge("service_running_replicas", "Tasks that run and should.", running)
+    yield _gauge("service_update_in_progress", "Whether an update or rollback is in progress.", updating)
+    yield _gauge("service_update_paused", "Whether an update or rollback was paused by a failure.", paused)
+
+
+def _service_labels(service: Service) -> dict[str, str]:
+    spec = service.view
+    return {
+        "service": service.name,
+        "stack": spec.labels.get(NAMESPACE_LABEL, ""),
+        "mode": spec.mode.api_name,
+    }
+
+
+def _gauge(name: str, text: str, value: float | Samples) -> Metric:
+    return _with_samples(GaugeMetricFamily(f"swarmpy_{name}", text), "", value)
+
+
+def _counter(name: str, text: str, value: float | Samples) -> Metric:
+    return _with_samples(CounterMetricFamily(f"swarmpy_{name}", text), "_total", value)
+
+
+def _with_samples(family: Metric, suffix: str, value: float | Samples) -> Metric:
+    samples: Samples = [({}, value)] if isinstance(value, int | float) else value
+    for labels, number in samples:
+        family.add_sample(family.name + suffix, dict(labels), float(number))
+    return family
+
+
+def _histogram(name: str, text: str, durations: Durations) -> Metric:
+    bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
+    buckets = list(zip(bounds, accumulate(durations.counts), strict=True))
+    return HistogramMetricFamily(f"swarmpy_{name}", text, buckets=buckets, sum_value=durations.total)

@@ -1,0 +1,46 @@
+"""`swarmpy service restart`: replace the tasks of services with a rolling update that changes no setting."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.cli.client import ApiError, Client, path_segment
+from swarmpy.cli.commands.service.outcome import paused_update_warning
+from swarmpy.cli.commands.service.progress import wait_for_service
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+
+
+def restart(parsed: ParsedArgs) -> int:
+    """Restart services, then wait for all of them to converge. An unknown name restarts nothing."""
+    client = Client(parsed.host)
+    found = (client.get(f"/services/{path_segment(reference)}") for reference in parsed.args)
+    services = {service["Spec"]["Name"]: service for service in found}
+    failures: dict[str, str] = {}
+    for name, service in services.items():
+        try:
+            _request_restart(client, service)
+            echo(name)
+        except CommandError as error:
+            failures[name] = error.message
+    for name in [] if parsed.get_bool("detach") else [name for name in services if name not in failures]:
+        try:
+            wait_for_service(client, name, quiet=parsed.get_bool("quiet"))
+        except CommandError as error:
+            failures[name] = error.message
+    for name, message in failures.items():
+        warn(f"{name}: {message}")
+    return 1 if failures else 0
+
+
+def _request_restart(client: Client, service: dict[str, Any]) -> None:
+    try:
+        reply = client.call("POST", f"/swarmpy/v1/services/{service['ID']}/restart")
+    except ApiError as error:
+        if error.text != "page not found":
+            raise
+        raise CommandError(
+            "this daemon is too old to restart services: upgrade it, or use `swarmpy service update --force`"
+        ) from None
+    for warning in filter(None, [*reply["warnings"], paused_update_warning(service)]):
+        warn(warning)

@@ -1,0 +1,53 @@
+"""Admission of `service restart`: a forced update that leaves the rollback target as it is."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import RestartService, Result, UpdateService
+from swarmpy.model.errors import NotFound
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan.admission import service as services
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def restart(now: int, state: ClusterState, command: RestartService) -> tuple[list[Change], Result]:
+    """Admit POST /swarmpy/v1/services/{id}/restart at cluster time `now` (ns). Raises ClusterError."""
+    service = state.services.get(command.service)
+    if service is None:
+        raise NotFound(f"service {command.service} not found")
+    counter = (service.view.task_template.force_update + 1) % 2**64
+    forced = UpdateService(
+        service=service.id, version=service.version, spec=_with_force_update(service.spec, counter)
+    )
+    changes, result = services.update(now, state, forced)
+    return [
+        Put(_keep_rollback_target(service, change.item), "service restart")
+        if isinstance(change, Put) and isinstance(change.item, Service) and change.item.id == service.id
+        else change
+        for change in changes
+    ], result
+
+
+def _keep_rollback_target(old: Service, new: Service) -> Service:
+    spec, version = old.previous_spec, old.previous_spec_version
+    if spec and version == old.spec_version:  # rolling back replaced no task before, so it must not now
+        spec, version = _with_force_update(spec, new.view.task_template.force_update), new.spec_version
+    # A restart that interrupts an update also rolls that update out, and so is subject to its failure action.
+    unfinished = old.update is not None and old.update.state in services.UNFINISHED_UPDATE_STATES
+    rolls_out = unfinished and old.restart_version != old.spec_version
+    return replace(
+        new,
+        previous_spec=spec,
+        previous_spec_version=version,
+        previous_auth=old.previous_auth,
+        restart_version=0 if rolls_out else new.spec_version,
+    )
+
+
+def _with_force_update(spec: str, counter: int) -> str:
+    raw = parse_spec(spec)
+    raw["TaskTemplate"]["ForceUpdate"] = counter
+    return compact_json(raw)

@@ -1,0 +1,261 @@
+"""Decides which changes to the cluster state get a line in the audit log, and what it says.
+
+A line holds names, IDs, images, counts and the paths of changed spec fields. Other spec values are left out,
+because environment variables, arguments and labels often contain credentials.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
+from swarmpy.model.objects import AnyObject, Cluster, Image, Network, Node, Service, StoredFile, Task, kind_of
+from swarmpy.plan.failures import failure_message, is_failure
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.stack import NAMESPACE_LABEL
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+ROUTINE_COMMANDS = (
+    c.ReportTasks,
+    c.ObserveNode,
+    c.ObserveHostAlive,
+    c.DaemonStopping,
+    c.RenewCertificate,
+    c.SetRole,
+    c.LeaveCluster,
+    c.AttachContainer,
+    c.DetachContainer,
+    c.HoldVolume,
+    c.ReleaseVolume,
+    c.RecordVolume,
+    c.ForgetVolume,
+    c.AutoscaleService,
+)
+"""Commands that nodes and the leader's loops send, or that are steps of an operation with a line of its own.
+Any other command that changes something gets at least the line `cluster state changed`.
+"""
+
+_AVAILABILITY_PHRASES = {"drain": "node drained", "pause": "node paused", "active": "node activated"}
+_UPDATE_PHRASES = {
+    "completed": "service update completed",
+    "paused": "service update paused",
+    "rollback_completed": "service rollback completed",
+    "rollback_paused": "service rollback paused",
+}
+_CLUSTER_BOOKKEEPING = frozenset(
+    {
+        "version",
+        "created_at",
+        "updated_at",
+        "network_keys",
+        "revoked",
+        "longest_certificate_ns",
+        "feature_level",
+    }
+)
+_CLUSTER_FIELDS_WITH_LINES = frozenset({"spec", "worker_token", "manager_token"})
+
+Fields = dict[str, object]
+
+
+@dataclass(frozen=True, slots=True)
+class AuditEntry:
+    """One line of the audit log."""
+
+    phrase: str
+    fields: Fields = field(default_factory=dict)
+    warning: bool = False
+
+
+def describe_command(
+    before: ClusterState, command: c.AnyCommand, changes: list[Change], caller: Caller | None
+) -> list[AuditEntry]:
+    """Return the entries for a command that was admitted against `before` and made `changes`."""
+    entries = [entry for entry, _ in _describe(before, changes, command)]
+    if not entries and changes and not isinstance(command, ROUTINE_COMMANDS):
+        kind, key = changes[-1].key
+        fields: Fields = {"command": command.__struct_config__.tag, "kind": kind, "id": key}
+        entries = [AuditEntry("cluster state changed", fields)]
+    for entry in entries:
+        entry.fields.update(caller.fields() if caller else {})
+    return entries
+
+
+def describe_plan(before: ClusterState, changes: Iterable[Change]) -> list[AuditEntry]:
+    """Return the entries for changes that the planners made on their own. A service's says why."""
+    entries = []
+    for entry, change in _describe(before, changes, None):
+        if change.key[0] == "service" and entry.phrase not in _UPDATE_PHRASES.values():
+            entry.fields["reason"] = change.cause
+        entries.append(entry)
+    return entries
+
+
+def has_just_failed(old: AnyObject | None, new: AnyObject | None) -> bool:
+    """Return whether the change from `old` to `new` is the failure of a task."""
+    return (
+        isinstance(new, Task)
+        and new.status.state in SELF_TERMINATED
+        and not (isinstance(old, Task) and old.status.state in TERMINAL)
+        and is_failure(new)
+    )
+
+
+def _describe(
+    state: ClusterState, changes: Iterable[Change], command: c.AnyCommand | None
+) -> Iterator[tuple[AuditEntry, Change]]:
+    written: dict[tuple[str, str], AnyObject | None] = {}
+    for change in changes:
+        new = change.item if isinstance(change, Put) else None
+        if isinstance(new, Task) and new.status.state not in SELF_TERMINATED:
+            continue  # by far the most frequent change
+        old = written[change.key] if change.key in written else state.object(*change.key)
+        written[change.key] = new
+        for entry in _describe_change(state, old, new, command):
+            yield entry, change
+
+
+def _describe_change(
+    state: ClusterState, old: Any, new: Any, command: c.AnyCommand | None
+) -> Iterable[AuditEntry]:
+    match new or old:
+        case Task():
+            return [_task_failure(state, new)] if has_just_failed(old, new) else []
+        case Service():
+            return _service(old, new, command)
+        case Node():
+            return _node(old, new, command)
+        case Cluster():
+            return _cluster(old, new)
+        case Image():
+            return [_image(old, new)]
+        case Network() | StoredFile():
+            return _named_object(state, old, new)
+    return []
+
+
+def _task_failure(state: ClusterState, task: Task) -> AuditEntry:
+    node = state.nodes.get(task.node_id)
+    fields: Fields = {
+        "service": task.service_name,
+        "slot": task.slot or None,
+        "task": task.id,
+        "node": node.hostname if node else task.node_id,
+        "state": task.status.state.api_name,
+        "exit_code": task.status.exit_code if task.status.container_id else None,
+        "error": failure_message(task),
+    }
+    return AuditEntry("task failed", fields, warning=True)
+
+
+def _service(old: Service | None, new: Service | None, command: c.AnyCommand | None) -> Iterator[AuditEntry]:
+    item = new or old
+    assert item is not None
+    fields: Fields = {"service": item.name, "id": item.id, "stack": item.view.labels.get(NAMESPACE_LABEL)}
+    if new is None:
+        yield AuditEntry("service removed", fields)
+    elif old is None:
+        yield AuditEntry("service created", {**fields, "mode": new.view.mode.api_name, **_summary(new)})
+    elif isinstance(command, c.RestartService):
+        yield AuditEntry("service restarted", fields)
+    elif old.spec != new.spec or isinstance(command, c.UpdateService):
+        rolled_back = new.update is not None and new.update.state == "rollback_started"
+        was, now = _summary(old), _summary(new)
+        fields["changed"] = ",".join(changed_fields(old.view, new.view))
+        for key in (key for key in now if was[key] != now[key]):
+            fields |= {key: now[key], f"old_{key}": was[key]}
+        if isinstance(command, c.AutoscaleService):
+            fields["reason"] = f"autoscale: {command.reason}"
+        yield AuditEntry("service rolled back" if rolled_back else "service updated", fields)
+    elif new.update is not None and new.update.state != (old.update.state if old.update else ""):
+        paused = new.update.state.endswith("paused")
+        if phrase := _UPDATE_PHRASES.get(new.update.state):
+            yield AuditEntry(phrase, {**fields, "reason": new.update.message if paused else None}, paused)
+
+
+def _summary(service: Service) -> Fields:
+    image = service.view.task_template.container.image
+    return {"image": image, "replicas": mode_of(service).replicas(service)}
+
+
+def _node(old: Node | None, new: Node | None, command: c.AnyCommand | None) -> Iterator[AuditEntry]:
+    item = new or old
+    assert item is not None
+    fields: Fields = {"node": item.hostname, "id": item.id}
+    if new is None:
+        yield AuditEntry("node removed", {**fields, "force": getattr(command, "force", None)})
+    elif old is None:
+        yield AuditEntry("node joined", {**fields, "role": new.role.api_name, "address": new.status.address})
+    elif old.spec != new.spec:
+        changed = set(changed_fields(old.view, new.view))
+        if "Availability" in changed:
+            yield AuditEntry(_AVAILABILITY_PHRASES[new.view.availability], dict(fields))
+        if "Role" in changed:
+            yield AuditEntry("node promoted" if new.view.role == "manager" else "node demoted", dict(fields))
+        if others := changed - {"Availability", "Role"}:
+            yield AuditEntry("node updated", {**fields, "changed": ",".join(sorted(others))})
+    elif new.status.state is NodeState.DOWN and new.status.message == MESSAGE_LEFT != old.status.message:
+        yield AuditEntry("node left", fields)
+    elif new.status.state is NodeState.DOWN is not old.status.state:
+        yield AuditEntry("node down", {**fields, "reason": new.status.message}, warning=True)
+    elif (old.status.state, new.status.state) == (NodeState.DOWN, NodeState.READY):
+        yield AuditEntry("node ready again", fields)
+
+
+def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
+    if old is None:
+        yield AuditEntry("cluster created", {"id": new.id})
+        return
+    differing = [name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)]
+    for role in ("worker", "manager"):
+        if f"{role}_token" in differing:
+            yield AuditEntry("join token rotated", {"role": role})
+    others = [name for name in differing if name not in _CLUSTER_BOOKKEEPING | _CLUSTER_FIELDS_WITH_LINES]
+    if changed := [*changed_fields(old.view, new.view), *others]:
+        yield AuditEntry("cluster updated", {"changed": ",".join(changed)})
+
+
+def _image(old: Any, new: Any) -> AuditEntry:
+    if new is None:
+        return AuditEntry("image removed", {"image": old.name, "id": old.digest})
+    if old is not None and (lost := sorted(set(old.tags) - set(new.tags))):
+        return AuditEntry("image untagged", {"image": ",".join(lost), "id": new.digest})
+    return AuditEntry("image pushed", {"image": new.name, "id": new.digest})
+
+
+def _named_object(state: ClusterState, old: Any, new: Any) -> Iterator[AuditEntry]:
+    """Describe a change to a network, secret or config."""
+    item = new or old
+    kind = REGISTRY[kind_of(item)]
+    fields: Fields = {kind.name: item.name, "id": item.id, "stack": item.view.labels.get(NAMESPACE_LABEL)}
+    if old is None and kind.revision(new) == 1:
+        yield AuditEntry(f"{kind.name} created", fields)
+    elif old is None:
+        yield AuditEntry(f"{kind.name} updated", {**fields, "changed": "Data", "revision": new.revision})
+    elif new is None or kind.removed(new):
+        current = state.named(kind, old.name)  # old revisions and removed networks are deleted later
+        if current is not None and current.id == old.id:
+            yield AuditEntry(f"{kind.name} removed", fields)
+    elif old.spec != new.spec:
+        changed = ",".join(changed_fields(old.view, new.view))
+        yield AuditEntry(f"{kind.name} updated", {**fields, "changed": changed})
+
+
+def changed_fields(old: msgspec.Struct, new: msgspec.Struct, prefix: str = "") -> Iterator[str]:
+    """Yield the API paths of the fields that differ between two specs. Maps and lists are not entered."""
+    for name, api_name in zip(new.__struct_fields__, new.__struct_encode_fields__, strict=True):
+        before, after = getattr(old, name), getattr(new, name)
+        if before == after:
+            continue
+        if isinstance(before, msgspec.Struct) and type(before) is type(after):
+            yield from changed_fields(before, after, f"{prefix}{api_name}.")
+        else:
+            yield prefix + api_name
