@@ -47,6 +47,10 @@ def test_cluster_serves_again_after_all_managers_are_destroyed(
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "30s")
     cluster.swarmpy("leave", node="w2")  # it plays the new machine
     cluster.swarmpy("node", "rm", "--force", "w2")
+    cluster.swarmpy("init", node="w2")
+    refused = cluster.swarmpy("node", "reconnect", address("w2"), node="w1", check=False)
+    assert "belongs to another cluster, or it was restored from a backup older than" in refused.stderr
+    cluster.swarmpy("leave", "--force", node="w2")
     cluster.swarmpy("node", "demote", "m3")  # the second worker
     wait_until(lambda: cluster.nodes()["m3"]["ManagerStatus"] == "", 30, "m3 is a worker")
     (tmp_path / "secret").write_text("hunter2")
