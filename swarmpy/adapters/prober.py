@@ -75,6 +75,7 @@ class UdpProber:
         self._host_ns = host_ns
         self._on_reply: ReplyCallback | None = None
         self._endpoint: _ProbeEndpoint | None = None
+        self._other_key = b""
 
     def set_reply_callback(self, on_reply: ReplyCallback) -> None:
         """Set the callback for probe replies."""
@@ -100,6 +101,13 @@ class UdpProber:
                 "uses that port."
             ) from None
         self._endpoint = _ProbeEndpoint(sockets, local, port, key, post_reply)
+        self._endpoint.other_key = self._other_key
+
+    def accept_key(self, key: bytes) -> None:
+        """Also accept frames with this key (b"" for none), in this and later bindings."""
+        self._other_key = key
+        if self._endpoint is not None:
+            self._endpoint.other_key = key
 
     def _deliver_reply(self, peer: str, number: int, size: int) -> None:
         if self._on_reply is not None:
@@ -172,7 +180,7 @@ class _ProbeEndpoint:
         key: bytes,
         on_reply: ReplyCallback,
     ) -> None:
-        self.binding = (local, port, key)
+        self.binding, self.other_key = (local, port, key), b""
         self._socket, self._hello_socket = sockets
         self._local, self._port, self._key, self._on_reply = _packed(local), port, key, on_reply
         self._peers: dict[bytes, str] = {}
@@ -229,7 +237,7 @@ class _ProbeEndpoint:
 
     def _handle_hello(self, frame: bytes, ancillary: list[tuple[int, int, bytes]]) -> None:
         header, tag = frame[:-_MAC_SIZE], frame[-_MAC_SIZE:]
-        if len(header) != _HEADER.size + _ECHO.size or not hmac.compare_digest(_mac(self._key, header), tag):
+        if len(header) != _HEADER.size + _ECHO.size or not self._is_authentic(header, tag):
             return
         magic, _, _, number, source, target = _HEADER.unpack_from(header)
         if magic == _MAGIC and target == self._local and source in self._peers:
@@ -238,6 +246,9 @@ class _ProbeEndpoint:
             seconds, nanoseconds = struct.unpack("@ll", stamp)
             [echo] = _ECHO.unpack_from(header, _HEADER.size)
             self._acks.append((self._peers[source], echo, seconds + nanoseconds / 1e9))
+
+    def _is_authentic(self, header: bytes, tag: bytes) -> bool:
+        return any(key and hmac.compare_digest(_mac(key, header), tag) for key in (self._key, self.other_key))
 
     def _send(self, frame: bytes, to: tuple[str, int]) -> None:
         # No route, frame too large or buffer full: the probe counts as lost, which is a valid result.
@@ -262,7 +273,7 @@ class _ProbeEndpoint:
         if len(frame) < MIN_FRAME_SIZE or not frame.startswith(_MAGIC):
             return
         header, tag = frame[: _HEADER.size], frame[_HEADER.size : MIN_FRAME_SIZE]
-        if not hmac.compare_digest(_mac(self._key, header), tag):
+        if not self._is_authentic(header, tag):
             return
         _, kind, size, number, requester, responder = _HEADER.unpack(header)
         if kind == _REQUEST and responder == self._local and len(frame) == size:

@@ -134,6 +134,12 @@ class _NodeNetwork:
         self.reconciler.begin_session(probe_key)
         self.peer_monitor.set_key(probe_key)
 
+    def rotate_probe_key(self, step: m.RotationStep | None) -> None:
+        if step is not None:
+            self.reconciler.set_probe_key(step.probe_key)
+            self.peer_monitor.set_key(step.probe_key)
+        self.peer_monitor.accept_key(step.other_probe_key if step else b"")
+
     def update_tables(self, message: m.NetworkUpdates) -> None:
         self.reconciler.update_tables(message)
         self.engine_networks.stale |= message.full or bool(message.removed)
@@ -388,6 +394,7 @@ class Agent:
             case m.Welcome() | m.ClusterUpdate():
                 if isinstance(message, m.Welcome):
                     self._on_welcome(message)
+                self._network.rotate_probe_key(message.rotation)
                 self._worker.save_soon()
                 self._on_cluster(message)
             case m.LogsSubscribe():

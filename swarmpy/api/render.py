@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
+from swarmpy.plan.ca_rotation import has_completed
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.ports import ManagersView
@@ -259,8 +260,20 @@ def _description(item: Node, cluster: Cluster | None) -> Json:
         "Resources": resources,
         "Engine": engine,
         "SwarmpyVersion": description.swarmpy_version,
-        "TLSInfo": tls_info(cluster.root_cert) if cluster is not None and item.certificate else {},
+        "TLSInfo": _node_tls_info(item, cluster) if cluster is not None and item.certificate else {},
     }
+
+
+def _node_tls_info(item: Node, cluster: Cluster) -> Json:
+    """Report the old root as trusted until the node has dropped it. Docker's progress bars count these."""
+    rotation = cluster.root_rotation
+    if rotation is None:
+        return tls_info(cluster.root_cert)
+    issuer, trusted = (
+        rotation.new_cert if has_completed(rotation, item, phase) else rotation.old_cert
+        for phase in ("issue", "retire")
+    )
+    return {**tls_info(issuer), "TrustRoot": trusted}
 
 
 def _generic_resources(resources: Iterable[Resource]) -> list[Json]:
@@ -280,7 +293,9 @@ def cluster(item: Cluster) -> Json:
     result = object_meta(item)
     result["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
     result["TLSInfo"] = tls_info(item.root_cert)
-    result["RootRotationInProgress"] = False
+    if item.root_rotation is not None:  # as in Docker, the issuer is the one that nodes are moving to
+        result["TLSInfo"] = {**tls_info(item.root_rotation.new_cert), "TrustRoot": item.root_cert}
+    result["RootRotationInProgress"] = item.root_rotation is not None
     result["DefaultAddrPool"] = list(item.address_pools)
     result["SubnetSize"] = item.subnet_size
     result["DataPathPort"] = item.data_path_port
@@ -309,7 +324,7 @@ _SWARM_DEFAULTS: Json = {
     "TaskDefaults": {},
     "EncryptionConfig": {"AutoLockManagers": False},
 }
-_SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
+CA_SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
 
 
 def _swarm_spec(spec: Json) -> Json:
@@ -319,7 +334,7 @@ def _swarm_spec(spec: Json) -> Json:
         given = spec.get(key)
         if isinstance(default, Mapping) and isinstance(given, Mapping):
             parts = {name: given.get(name) for name in default}
-            retained = {name: item for name, item in given.items() if name not in _SECRET_FIELDS}
+            retained = {name: item for name, item in given.items() if name not in CA_SECRET_FIELDS}
             filled = {
                 name: default[name] if part is None or (part == 0 and name in _ZERO_IS_UNSET) else part
                 for name, part in parts.items()

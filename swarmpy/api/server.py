@@ -21,6 +21,7 @@ from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, Connec
 from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.backup import BackupApi
+from swarmpy.api.resources.ca import CaApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
 from swarmpy.api.resources.images import ImagesApi
@@ -169,6 +170,7 @@ class ApiServer:
         handlers = (
             SwarmApi(context),
             BackupApi(context),
+            CaApi(context),
             NodesApi(context),
             ServicesApi(context),
             NetworksApi(context),

@@ -38,6 +38,8 @@ MAX_NODE_WAIT = 5.0
 """Seconds for which a slow node may delay the other nodes' lines. Longer than an agent waits for a task."""
 SUBSCRIBE_TIMEOUT = 10.0
 """Seconds allowed for the leader to forward a subscription, and again for the agents to connect back."""
+RECONNECT_WAIT = 1.5
+"""Seconds allowed for a node to reopen a session that a CA rotation has closed."""
 RETRY_INTERVAL = 0.2
 """Seconds between attempts to forward a subscription to the leader."""
 
@@ -130,7 +132,13 @@ class LogBroker:
                 "timestamps": True,  # for the merge; agents on 0.1.0 send them only on request
             },
         }
+        cluster = self._store.state.cluster
+        rotation = cluster.root_rotation if cluster else None
         missing = await self._forward_to_leader(body)
+        if missing and rotation is not None and rotation.phase == "retire":  # every node reconnects once
+            await asyncio.sleep(RECONNECT_WAIT)
+            nodes = {node: list(ids) for node, ids in subscription.nodes.items() if node in missing}
+            missing = await self._forward_to_leader({**body, "nodes": nodes})
         unreachable = set(subscription.nodes) if missing is None else missing
         for node in sorted(unreachable - subscription.connected):
             await self._mark_unavailable(subscription, node)

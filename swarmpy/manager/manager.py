@@ -148,6 +148,7 @@ class Manager:
         on_call("ca.bundle", self._serve_ca_bundle)
         on_call("join", self._leader_only(self._certificates.join))
         on_call("ca.renew", self._leader_only(self._original_only(self._certificates.renew)))
+        on_call("ca.confirm", self._leader_only(self._original_only(self._certificates.confirm)))
         on_call("control.submit", self._managers_only(self.control.serve_submit))
         on_call("control.join_raft", self._managers_only(self._original_only(self._roles.join_raft)))
         on_call("logs.subscribe", self._managers_only(self._broker.serve_subscribe))
@@ -355,7 +356,10 @@ class Manager:
         cluster = self._store.state.cluster
         if cluster is None:
             raise RemoteError("Unavailable", "the cluster is still being initialised; try again")
-        return {"bundle": cluster.root_cert.encode()}
+        reply = {"bundle": cluster.root_cert.encode()}
+        if (rotation := cluster.root_rotation) is not None and rotation.endorsement:
+            reply |= {"next": rotation.new_cert.encode(), "endorsement": rotation.endorsement}
+        return reply
 
     async def _serve_managers(self, peer: Peer, _body: Body) -> Body:
         leader = node_id_of(self._log.status().leader or "")

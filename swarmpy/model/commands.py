@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Attachment, Cluster, Image, NodeDescription, TaskStatus
+from swarmpy.model.objects import Attachment, Cluster, Image, NodeDescription, RootRotation, TaskStatus
 
 
 class Command(codec.StrictStruct, frozen=True, kw_only=True):
@@ -45,6 +45,15 @@ class UpdateCluster(Command, frozen=True, kw_only=True, tag="update-cluster"):
     new_worker_token: str = ""
     new_manager_token: str = ""
     new_unlock_key: str = ""
+    root_rotation: RootRotation | None = None
+    """A root CA rotation to start."""
+
+
+class ConfirmRotation(Command, frozen=True, kw_only=True, tag="confirm-rotation"):
+    """Record that a node has completed a phase of a root CA rotation."""
+
+    node: str
+    step: str
 
 
 class AddPools(Command, frozen=True, kw_only=True, tag="add-pools"):
@@ -342,6 +351,7 @@ NodeCommand = (
 AnyCommand = (
     InitCluster
     | UpdateCluster
+    | ConfirmRotation
     | AddPools
     | CreateService
     | UpdateService

@@ -135,6 +135,19 @@ class DescriptionUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="describe
 # ---- leader to agent
 
 
+class RotationStep(msgspec.Struct, frozen=True, kw_only=True):
+    """The current phase of a root CA rotation, which the node confirms by `id` with `ca.confirm`."""
+
+    id: str
+    bundle: str
+    """The roots to trust (PEM)."""
+    issuer: str
+    """The root that must have signed the node's certificate (PEM)."""
+    probe_key: bytes
+    other_probe_key: bytes = b""
+    """A key to accept besides `probe_key`, because nodes in a neighbouring phase send with it."""
+
+
 class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """Accepts a session. `heartbeat_seconds` is the interval between heartbeats."""
 
@@ -146,6 +159,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """See `ClusterUpdate.role_version`."""
     probe_key: bytes = b""
     """Key that authenticates probes between nodes (pki/probe_key)."""
+    rotation: RotationStep | None = None
 
 
 class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):
@@ -207,6 +221,7 @@ class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     """Identifies the role change that set `node_role`; see `objects.Node.role_version`."""
     heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
     """The new heartbeat interval in seconds; 0 from an older leader."""
+    rotation: RotationStep | None = None
 
 
 class LogsSubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):

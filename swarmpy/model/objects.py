@@ -9,7 +9,7 @@ unknown fields, and nodes report everything again to each new leader.
 
 from __future__ import annotations
 
-from typing import get_args
+from typing import Literal, get_args
 
 import msgspec
 
@@ -71,11 +71,32 @@ class KeyRing(StrictStruct, frozen=True, kw_only=True):
     seed: str = ""
     keys: tuple[NetworkKey, ...] = ()
     since: int = 0
+    last_stale_key: int = 0
+    """The number of the last key that was derived from a seed that a CA rotation has replaced."""
 
     @property
     def primary_key_number(self) -> int:
         """Number of the key used for sending, or 0 if there is none."""
         return self.keys[1].number if len(self.keys) > 1 else 0
+
+
+class RootRotation(StrictStruct, frozen=True, kw_only=True):
+    """A root CA rotation in progress; see plan/ca_rotation.py. Certificates and keys are PEM.
+
+    The key, tokens and seed move into the cluster object when the last phase begins.
+    """
+
+    phase: Literal["trust", "issue", "retire"] = "trust"
+    old_cert: str
+    new_cert: str
+    new_key: str = ""
+    endorsement: bytes = b""
+    """The old root's signature of `new_cert`, for hosts that join with a token that pins the old root."""
+    worker_token: str = ""
+    manager_token: str = ""
+    network_seed: str = ""
+    confirmed: tuple[str, ...] = ()
+    """IDs of the nodes that have completed this phase."""
 
 
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
@@ -98,6 +119,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The longest node certificate lifetime configured before the current one, in ns."""
     feature_level: int = 0
     """The highest feature level that was ever used. A node below it cannot read the Raft log."""
+    root_rotation: RootRotation | None = None
 
     @property
     def view(self) -> SwarmSpec:

@@ -47,7 +47,7 @@ async def request_admission(
         "unfit": await preflight.manager_blocker(deps, addresses.join(*listening)),
     }
     reply = await _call_leader(deps, remote, bundle, body)
-    identity = NodeIdentity(str(reply["certificate"]).encode(), key, bundle)
+    identity = NodeIdentity(str(reply["certificate"]).encode(), key, str(reply["root"]).encode())
     identity.check(deps.clock.now())
     advertised = explicit or (str(reply["address"]), listening[1])
     record = MembershipRecord(

@@ -24,6 +24,7 @@ from swarmpy.node.leader_client import LeaderClient
 from swarmpy.node.raft_member import LocalRaftMember
 from swarmpy.node.record import MembershipRecord, RecordStore
 from swarmpy.node.renewal import CertificateRenewer
+from swarmpy.node.rotation import RotationFollower
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
@@ -102,6 +103,7 @@ class ClusterMember:
         self._renewal = CertificateRenewer(
             deps, self._identity, encryptor, self._call_leader, lambda: self._role
         )
+        self._rotation = RotationFollower(record.node_id, self._renewal, self._transport)
         self._raft_member = LocalRaftMember(
             self._records, lambda: self._address_monitor.current.advertise, self._request_membership
         )
@@ -187,6 +189,7 @@ class ClusterMember:
         self._spawn(self._watch_role, "role")
         self._spawn(self._renewal.run, "renewal")
         self._spawn(self._renewal.persist_loop, "certificate")
+        self._spawn(self._rotation.run, "ca-rotation")
         self._spawn(self._persist_managers, "managers")
         self._spawn(self._watch_address, "address")
 
@@ -207,6 +210,7 @@ class ClusterMember:
             self._spawn(self._retry_start_agent, "agent")
         self._spawn(self._renewal.run, "renewal")
         self._spawn(self._renewal.persist_loop, "certificate")
+        self._spawn(self._rotation.run, "ca-rotation")
         self._spawn(self._persist_managers, "managers")
         self._spawn(self._watch_address, "address")
 
@@ -380,6 +384,7 @@ class ClusterMember:
     # ---- cluster updates
 
     def _on_cluster(self, message: m.Welcome | m.ClusterUpdate) -> None:
+        self._rotation.announce(message.rotation)
         if self._raft_member.accept_role(message, self._role):
             self._role = message.node_role
             self._role_changed.set()

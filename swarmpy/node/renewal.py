@@ -10,13 +10,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 
 from swarmpy.agent.backoff import Backoff
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.pki.certs import to_datetime
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.errors import CertificateError, PkiError
-from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr, renewal_time
+from swarmpy.pki.identity import IdentityHolder, NodeIdentity, is_trusted, make_key_and_csr, renewal_time
 from swarmpy.ports import Body, RemoteError, TransportError
 
 logger = logging.getLogger(__name__)
@@ -128,6 +129,18 @@ class CertificateRenewer:
             await self._renew_with_retry(MAX_ROLE_RETRY_DELAY)
         if self._saved.certificate.role != self._identity.certificate.role:
             await self._save()
+
+    async def adopt_roots(self, bundle: bytes, issuer: bytes) -> None:
+        """Trust exactly `bundle`, hold a certificate from `issuer`, and persist both. Raises as `renew`."""
+        if not is_trusted(self._identity.current.der, issuer):
+            await self.renew()
+        async with self._lock:
+            current = self._identity.current
+            if not is_trusted(current.der, issuer):
+                raise CertificateError("the leader issued a certificate from another root than it announced")
+            if current.bundle_pem != bundle:
+                self._identity.swap(replace(current, bundle_pem=bundle))
+        await self._save()
 
     async def _renew_with_retry(self, max_delay: float) -> None:
         delay = INITIAL_RETRY_DELAY

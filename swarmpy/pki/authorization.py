@@ -92,6 +92,7 @@ _ALL_RULES = (
     # Any node, on its own behalf.
     Rule("ping", "call", _NODES, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("ca.renew", "call", _NODES, own_node=True, max_body=64 * KIB, max_reply=256 * KIB),
+    Rule("ca.confirm", "call", _NODES, own_node=True, max_body=4 * KIB, max_reply=1 * KIB),
     Rule("cluster.managers", "call", _NODES, max_body=1 * KIB),
     Rule("node.attach", "call", _NODES, own_node=True, max_body=64 * KIB, max_reply=64 * KIB),
     Rule("node.detach", "call", _NODES, own_node=True, max_body=16 * KIB, max_reply=1 * KIB),

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmpy.pki.certs import (
@@ -39,6 +39,7 @@ ROOT_LIFETIME = 20 * 365 * DAY
 MAX_CSR_BYTES = 16 * 1024
 
 LeafKey = ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
+SigningKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 def digest(bundle_pem: bytes) -> bytes:
@@ -91,7 +92,7 @@ class CertificateAuthority:
             raise PkiError(f"invalid role {role!r}: must be worker or manager")
         if expiry < MIN_EXPIRY:
             raise PkiError("certificates must be valid for at least one hour")
-        cert, key = self._load()
+        cert, key = self.load()
         not_after = min(now + expiry, to_instant(cert.not_valid_after_utc))
         if not_after <= now:
             raise PkiError("the cluster's root certificate has expired: rotate the CA")
@@ -113,14 +114,16 @@ class CertificateAuthority:
             builder = builder.add_extension(extension, critical)
         return _pem(builder.sign(key, hashes.SHA256()))
 
-    def _load(self) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    def load(self) -> tuple[x509.Certificate, SigningKey]:
+        """Parse the certificate and key. Raises CertificateError."""
         try:
             cert = x509.load_pem_x509_certificate(self.cert_pem)
-            key = serialization.load_pem_private_key(self.key_pem, None)
+            # An RSA key was checked when it was supplied, and checking it again would block the leader.
+            key = serialization.load_pem_private_key(self.key_pem, None, unsafe_skip_rsa_key_validation=True)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
             raise CertificateError(f"cannot read the CA certificate or key: {error}") from error
-        if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise CertificateError("the CA's key must be ECDSA (P-256 or P-384)")
+        if not isinstance(key, SigningKey):
+            raise CertificateError("the CA's key must be ECDSA or RSA")
         return cert, key
 
 
@@ -181,7 +184,6 @@ def _leaf_extensions(
 def _root_builder(
     name: x509.Name, public_key: ec.EllipticCurvePublicKey, now: int
 ) -> x509.CertificateBuilder:
-    # Path length 1 allows cross-signing a new root for CA rotation.
     return (
         x509.CertificateBuilder()
         .subject_name(name)

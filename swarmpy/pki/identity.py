@@ -12,6 +12,7 @@ import os
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -69,6 +70,11 @@ class NodeIdentity:
         return load_pem(self.cert_pem)
 
     @property
+    def der(self) -> bytes:
+        """The certificate as peers see it."""
+        return x509.load_pem_x509_certificate(self.cert_pem).public_bytes(serialization.Encoding.DER)
+
+    @property
     def ca_not_before(self) -> int:
         """Start of the CA's validity, in ns since the epoch. A clock that shows an earlier time is wrong."""
         return to_instant(x509.load_pem_x509_certificate(self.bundle_pem).not_valid_before_utc)
@@ -90,7 +96,7 @@ class NodeIdentity:
             raise CertificateError(f"cannot read the node's identity: {error}") from error
         if not key_matches:
             raise CertificateError("the certificate does not match this node's private key")
-        if not any(_is_issued_by(leaf, issuer) for issuer in issuers):
+        if not any(is_issued_by(leaf, issuer) for issuer in issuers):
             raise CertificateError("the certificate was not signed by the cluster's CA")
         return certificate
 
@@ -165,6 +171,10 @@ class IdentityHolder:
                 f"{certificate.cluster_id}, not for this node"
             )
         self._activate(renewed)
+
+    def trusts(self, der: bytes) -> bool:
+        """Return whether a currently trusted root signed this certificate of a peer."""
+        return is_trusted(der, self._current.bundle_pem)
 
     def server_context(self) -> ssl.SSLContext:
         """Return the TLS context for new inbound connections."""
@@ -273,7 +283,15 @@ def _load_key(context: ssl.SSLContext, identity: NodeIdentity) -> None:
         os.close(fd)
 
 
-def _is_issued_by(leaf: x509.Certificate, issuer: x509.Certificate) -> bool:
+@lru_cache(maxsize=1024)
+def is_trusted(der: bytes, bundle_pem: bytes) -> bool:
+    """Return whether a root in the bundle signed this DER certificate. Cached, as every call is checked."""
+    leaf = x509.load_der_x509_certificate(der)
+    return any(is_issued_by(leaf, root) for root in x509.load_pem_x509_certificates(bundle_pem))
+
+
+def is_issued_by(leaf: x509.Certificate, issuer: x509.Certificate) -> bool:
+    """Return whether `issuer` signed `leaf`."""
     try:
         leaf.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):

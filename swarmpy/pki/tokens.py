@@ -48,7 +48,8 @@ class JoinToken:
         if not hmac.compare_digest(self.digest, digest):
             raise WrongClusterError(
                 "the join token belongs to another cluster: its CA digest does not match the CA at "
-                "this address; check the address, or run 'join-token' on a manager to get the token"
+                "this address; check the address, or run 'join-token' on a manager to get the token, which "
+                "changes when the CA is rotated"
             )
 
 

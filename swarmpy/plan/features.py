@@ -44,6 +44,7 @@ READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 IMAGES = Feature("pushed images", 1)
+CA_ROTATION = Feature("root CA rotations", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 RESTARTS = Feature("service restarts", 1)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Service, Task
-from swarmpy.plan import garbage, liveness
+from swarmpy.plan import ca_rotation, garbage, liveness
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.cache import PlannerCache, ServiceCache
@@ -212,6 +212,7 @@ STEPS = (
     Step(node_set=placement.plan_steps, independent=True),
     Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
     Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
+    Step(cluster=ca_rotation.plan),
     Step(cluster=garbage.plan, independent=True),
     Step(cluster=key_rotation.plan, independent=True),
 )

@@ -250,6 +250,9 @@ class Prober(Protocol):
     async def serve(self, local: str, port: int, key: bytes) -> None:
         """Send and answer probes on `local`, replacing any earlier binding. Raises NetworkError."""
 
+    def accept_key(self, key: bytes) -> None:
+        """Also accept frames with this key (b"" for none), in this and later bindings."""
+
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
         """Send one unfragmented probe of at least `size` bytes. Send errors are not reported."""
 

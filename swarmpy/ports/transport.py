@@ -84,6 +84,9 @@ class RpcTransport(Protocol):
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
         """Open a channel. Raises TransportError or RemoteError."""
 
+    async def close_untrusted(self) -> None:
+        """Close every connection whose peer's root CA is no longer trusted, and return when none is left."""
+
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         """Return whether `host` accepts or refuses a TCP connection within `timeout` seconds.
 

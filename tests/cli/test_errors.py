@@ -146,7 +146,7 @@ UNSUPPORTED_COMMANDS = """
 service create --credential-spec file://x img
 secret create --driver vault s -
 swarm unlock
-swarm ca --rotate
+swarm ca --rotate --external-ca protocol=cfssl,url=https://ca.example
 swarm init --external-ca protocol=cfssl,url=https://x
 """.strip().splitlines()
 

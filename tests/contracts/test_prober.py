@@ -137,6 +137,19 @@ def test_probe_with_wrong_key_is_ignored(play: Callable[[Work], None]) -> None:
     play(work)
 
 
+def test_probers_with_different_keys_talk_while_each_accepts_the_other(play: Callable[[Work], None]) -> None:
+    async def work(context: Site) -> None:
+        context.a.accept_key(KEY)
+        await context.a.serve(A, PORT, OTHER)
+        await context.b.serve(B, PORT, KEY)
+        context.a.send_probe(B, 1)
+        await asyncio.sleep(0.05)
+        context.b.accept_key(OTHER)
+        await context.nothing_but(number=2)
+
+    play(work)
+
+
 def test_stopped_prober_is_inactive_and_can_restart(play: Callable[[Work], None]) -> None:
     async def work(context: Site) -> None:
         context.a.send_probe(B, 0)

@@ -58,7 +58,7 @@ from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
-from swarmpy.pki import backup, ca, certs, identity, tokens
+from swarmpy.pki import backup, ca, certs, identity, roots, tokens
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
@@ -441,6 +441,20 @@ def _der_or(pem: bytes) -> bytes:
         return _der(pem)
     except ValueError:
         return pem
+
+
+@target(
+    corrupted(_AUTHORITY.cert_pem)
+    | corrupted(_der(_AUTHORITY.cert_pem)).map(lambda der: _pem("CERTIFICATE", der))
+    | corrupted(_der(_AUTHORITY.key_pem)).map(lambda der: _pem("PRIVATE KEY", der))
+)
+def supplied_roots(pem: bytes) -> None:
+    for cert, key in ((pem, _AUTHORITY.key_pem), (_AUTHORITY.cert_pem, pem)):
+        try:
+            loaded = roots.load_supplied(cert, key, 1_700_000_000_000_000_000)
+        except CertificateError:
+            continue
+        assert b"PRIVATE KEY" not in loaded.cert_pem
 
 
 @target(corrupted(_AUTHORITY.cert_pem + _KEY))

@@ -43,7 +43,10 @@ def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_pa
         for words in (["secret", "create", "s", str(tmp_path / "data")],
                       ["service", "create", "-d", "--mode", "global-job", "registry:5000/busybox"]):  # fmt: skip
             assert f"upgrade or demote {still_old}\n" in cluster.swarmpy(*words, check=False).stderr
+        refused = cluster.swarmpy("swarm", "ca", "--rotate", check=False)
+        assert f"upgrade or remove {still_old}, w1\n" in refused.stderr
     replace("m3")
+    assert "upgrade or remove w1\n" in cluster.docker("swarm", "ca", "--rotate", check=False).stderr
     cluster.swarmpy("secret", "create", "s", str(tmp_path / "data"))
     cluster.create("user", "--mode", "global", "--secret", "s")
     assert {row["Node"] for row in cluster.wait_running("user", 3)} == set(cluster.managers)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 
 from swarmpy.adapters.wire import codec
 from swarmpy.adapters.wire.settings import TransportSettings
@@ -36,7 +37,9 @@ class Authenticator:
         clock: Clock,
         revoked: authorization.RevocationList,
         settings: TransportSettings,
+        trusts: Callable[[bytes], bool],
     ) -> None:
+        self._trusts = trusts
         self._rate_limit = RateLimiter(settings.anonymous_rate, settings.total_anonymous_rate)
         self._cluster_id = cluster_id
         self._clock = clock
@@ -45,8 +48,8 @@ class Authenticator:
     def authenticate(self, transport: asyncio.BaseTransport | None) -> tuple[Peer, int]:
         """Return the peer and its certificate's expiry (ns; 0 without one). Raise `RemoteError` if untrusted.
 
-        The handshake has already verified the chain. Expiry is rechecked because connections can outlive a
-        certificate, and the cluster ID because two clusters could share a CA.
+        The handshake has already verified the chain. Expiry and the root are rechecked because connections
+        can outlive both, and the cluster ID because two clusters could share a CA.
         """
         if transport is None:
             raise codec.rpc_error(authorization.BAD_REQUEST, "the connection is closed")
@@ -60,6 +63,11 @@ class Authenticator:
             certificate.check_time(self._clock.now())
         except CertificateError as error:
             raise codec.rpc_error(authorization.FORBIDDEN, str(error)) from error
+        if not self._trusts(der):
+            raise codec.rpc_error(
+                authorization.FORBIDDEN,
+                f"the certificate of node {certificate.node_id} is from a root CA that has been replaced",
+            )
         denial = self._revoked.check(certificate.node_id, certificate.serial)
         if denial is not None:
             raise codec.error_from_denial(denial)

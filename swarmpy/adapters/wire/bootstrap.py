@@ -8,6 +8,7 @@ from swarmpy.adapters.wire import dialer
 from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki.ca import digest
 from swarmpy.pki.identity import bootstrap_context, unverified_context
+from swarmpy.pki.roots import with_endorsed_root
 from swarmpy.pki.tokens import parse_token
 from swarmpy.ports import Body, TransportError
 
@@ -15,7 +16,7 @@ from swarmpy.ports import Body, TransportError
 async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> bytes:
     """Fetch the cluster's CA bundle (PEM) over unverified TLS and check it against the token's digest.
 
-    Raise `TokenError`, `WrongClusterError`, `TransportError` or `RemoteError`.
+    During a CA rotation it includes the next root. Raise `PkiError`, `TransportError` or `RemoteError`.
     """
     pinned = parse_token(token)
     async with dialer.new_session(TransportSettings()) as session:
@@ -24,7 +25,7 @@ async def fetch_bundle(address: str, token: str, *, timeout: float = 5.0) -> byt
     if not isinstance(bundle, bytes):
         raise TransportError(f"{address} sent no CA bundle: is it a swarmpy manager?")
     pinned.check_digest(digest(bundle))
-    return bundle
+    return with_endorsed_root(bundle, reply)
 
 
 async def bootstrap_call(

@@ -31,9 +31,15 @@ class WebSocketChannel:
     """
 
     def __init__(
-        self, frames: WebSocketProtocol, peer: Peer, limit: int, settings: TransportSettings, not_after: int
+        self,
+        frames: WebSocketProtocol,
+        peer: Peer,
+        limit: int,
+        settings: TransportSettings,
+        not_after: int,
+        method: str = "",
     ) -> None:
-        self.peer = peer
+        self.peer, self.method, self.transport = peer, method, frames.transport
         self.not_after = not_after
         """When the certificate that opened the channel expires, ns since the epoch."""
         self._frames = frames

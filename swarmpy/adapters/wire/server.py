@@ -157,7 +157,7 @@ class RpcServer:
             return socket
         assert rule is not None
         channel = WebSocketChannel(
-            frames, peer, rule.max_reply + codec.FRAME_OVERHEAD, self._settings, not_after
+            frames, peer, rule.max_reply + codec.FRAME_OVERHEAD, self._settings, not_after, method
         )
         await self._serve_channel(channel, method, handler, hello, credit)
         return socket

@@ -44,5 +44,9 @@ class TransportSettings:
     total_anonymous_rate: Rate = _TOTAL_RATE
     expiry_check_seconds: float = 30.0
     """Interval between certificate expiry checks on open channels."""
+    drain_seconds: float = 10.0
+    """How long calls and streams may continue once the root CA that authenticated them is replaced."""
+    reconnect_seconds: float = 1.0
+    """Time allowed for one Raft channel to reopen before the other one to the same peer is closed."""
     idle_seconds: float = 15.0
     """How long a pooled connection is kept for the next call."""

@@ -35,6 +35,8 @@ from swarmpy.ports import (
 
 log = logging.getLogger(__name__)
 
+_DRAIN_POLL_INTERVAL = 0.1
+
 
 class TlsIdentity(Protocol):
     """The part of the node's identity that the transport needs; see `pki.identity.IdentityHolder`."""
@@ -46,6 +48,9 @@ class TlsIdentity(Protocol):
     @property
     def certificate(self) -> NodeCertificate:
         """The node's current certificate."""
+
+    def trusts(self, der: bytes) -> bool:
+        """Return whether a currently trusted root signed this certificate of a peer."""
 
     def server_context(self) -> ssl.SSLContext:
         """Return the context for inbound connections; the same object until the certificate is renewed."""
@@ -69,7 +74,9 @@ class TlsTransport:
         self._revoked = revoked if revoked is not None else authorization.RevocationList()
         self._settings = settings or TransportSettings()
         self._channels: set[WebSocketChannel] = set()
-        self._authenticator = Authenticator(identity.cluster_id, clock, self._revoked, self._settings)
+        self._authenticator = Authenticator(
+            identity.cluster_id, clock, self._revoked, self._settings, identity.trusts
+        )
         self._server = RpcServer(self._authenticator, self._settings, self._channels)
         self._anonymous: dict[asyncio.Transport, None] = {}  # oldest first
         self._node_connections: dict[asyncio.Transport, str] = {}
@@ -156,6 +163,7 @@ class TlsTransport:
                 frames, release = await dialer.connect(session, context, address, method, self._settings)
                 peer, not_after = self._authenticator.authenticate(frames.transport)
                 credit = await dialer.send_hello(frames, hello, self._settings.window)
+                self._authenticator.authenticate(frames.transport)  # trust may have changed meanwhile
         except BaseException as error:
             if frames is not None:
                 abort_transport(frames.transport)
@@ -168,7 +176,7 @@ class TlsTransport:
                 raise dial_error(address, error, timeout) from error
             raise
         channel = WebSocketChannel(
-            frames, peer, rule.max_body + codec.FRAME_OVERHEAD, self._settings, not_after
+            frames, peer, rule.max_body + codec.FRAME_OVERHEAD, self._settings, not_after, method
         )
         self._channels.add(channel)
 
@@ -191,6 +199,45 @@ class TlsTransport:
         for transport in self._inbound_connections():
             if self._authenticator.node_id(transport) == node_id:
                 abort_transport(transport)
+
+    async def close_untrusted(self) -> None:
+        """Close every connection whose peer's root CA is no longer trusted, and return when none is left."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        while True:
+            channels = {channel.transport: channel for channel in self._channels}
+            inbound = set(self._inbound_connections())
+            stale = [
+                transport
+                for transport in {*channels, *inbound}
+                if not transport.is_closing() and not self._authenticator.is_trusted(transport)
+            ]
+            if not stale:
+                return
+            for transport in stale:
+                channel = channels.get(transport)
+                if clock() - started < self._drain_time(transport, channel, inbound=transport in inbound):
+                    continue
+                if channel is not None:
+                    channel.abort("the connection was closed because the root CA was rotated")
+                else:
+                    abort_transport(transport)
+            await asyncio.sleep(_DRAIN_POLL_INTERVAL)
+
+    def _drain_time(
+        self, transport: asyncio.Transport, channel: WebSocketChannel | None, *, inbound: bool
+    ) -> float:
+        """Return how long an untrusted connection stays open, in seconds.
+
+        Sessions and Raft channels reopen by themselves. Two managers have a Raft channel in each direction,
+        and both close the same one first, so that they stay connected and no election starts.
+        """
+        if channel is None:
+            return self._settings.drain_seconds if transport in self._server.busy_connections else 0.0
+        if channel.method == "raft":
+            first = (channel.peer.node_id < self._identity.certificate.node_id) == inbound
+            return 0.0 if first else self._settings.reconnect_seconds
+        return 0.0 if channel.method == "session" else self._settings.drain_seconds
 
     def _get_session(self, *, fresh: bool) -> aiohttp.ClientSession:
         if self._stopped:

@@ -90,6 +90,10 @@ class PeerMonitor:
         self._key = key
         self.wake_up()
 
+    def accept_key(self, key: bytes) -> None:
+        """Also accept this key (b"" for none), which other nodes use during a CA rotation."""
+        self._prober.accept_key(key)
+
     def wake_up(self) -> None:
         """Request a refresh of the peer list."""
         self._wake.set()

@@ -131,6 +131,12 @@ class NetworkReconciler:
         self._unsaved |= self.probe_key != probe_key
         self.probe_key = probe_key
 
+    def set_probe_key(self, probe_key: bytes) -> None:
+        """Store a probe key that changed during the session."""
+        if probe_key != self.probe_key:
+            self.probe_key, self._unsaved = probe_key, True
+            self.changed()
+
     def set_lost_peers(self, lost_peers: frozenset[str]) -> None:
         """Stop sending traffic to tasks on the nodes with these addresses."""
         self._lost_peers = lost_peers

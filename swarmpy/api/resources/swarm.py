@@ -9,6 +9,7 @@ from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, Route, shielded
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.resources.ca import prepare_rotation, take_request
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
@@ -164,18 +165,20 @@ class SwarmApi:
         return LEAVE_MANAGER.format(danger="Doing so may lose the consensus of your cluster. ")
 
     async def update(self, request: web.Request) -> web.Response:
-        """POST /swarm/update. Replaces the whole spec and rotates tokens if requested."""
+        """POST /swarm/update. Replaces the whole spec and rotates tokens or the root CA if requested."""
         raw = normalize_keys(SwarmSpec, await body.read_object(request))
         version = body.version_index(request, "swarm")
         rotate_worker = body.strict_flag(request, "rotateWorkerToken")
         rotate_manager = body.strict_flag(request, "rotateManagerToken")
         rotate_key = body.strict_flag(request, "rotateManagerUnlockKey")
+        state = await self._context.control().read_state()
+        cluster = _cluster(state)
+        rotation_request = take_request(raw, cluster)
         text = compact_json(raw)
         with plain_errors():
             view = swarm_view(text)
         if view.name not in {"", "default"}:
             raise HttpError(400, 'swarm spec must be named "default"')
-        cluster = _cluster(await self._context.control().read_state())
         random_bytes = self._context.entropy.token
         digest = ca.digest(cluster.root_cert.encode())
         enables_autolock = view.encryption_config.auto_lock_managers and not cluster.unlock_key
@@ -186,6 +189,7 @@ class SwarmApi:
             new_worker_token=tokens.make_token(digest, random_bytes) if rotate_worker else "",
             new_manager_token=tokens.make_token(digest, random_bytes) if rotate_manager else "",
             new_unlock_key=tokens.make_unlock_key(random_bytes) if rotate_key or enables_autolock else "",
+            root_rotation=await prepare_rotation(self._context, state, cluster, rotation_request),
         )
         await self._context.submit(command)
         return web.Response()

@@ -26,8 +26,9 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Node, StandaloneContainer, Task
+from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
+from swarmpy.plan import ca_rotation
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.snapshot import ClusterState
@@ -297,7 +298,8 @@ class Dispatcher:
             managers=cluster.managers,
             role_version=cluster.role_version,
             root_cert=state.cluster.root_cert if state.cluster else "",
-            probe_key=derive_probe_key(state.cluster.root_key) if state.cluster else b"",
+            probe_key=derive_probe_key(ca_rotation.authorities(state.cluster).key) if state.cluster else b"",
+            rotation=cluster.rotation,
         )
 
     def _cluster_message(self, state: ClusterState, node: Node | None) -> m.ClusterUpdate:
@@ -306,10 +308,11 @@ class Dispatcher:
             managers=self._current_managers(state),
             role_version=node.role_version if node else 0,
             heartbeat_seconds=self._heartbeats.period / HEARTBEATS_PER_PERIOD,
+            rotation=_rotation_step(state.cluster),
         )
 
     async def _send_cluster(self, session: Session) -> bool:
-        """Send changes to the managers, role and heartbeat interval. Return False if the node was removed."""
+        """Send changes to the managers, role, heartbeat period and CA. Return False for a removed node."""
         state = self._state()
         node = state.nodes.get(session.node_id)
         if node is None:
@@ -360,6 +363,19 @@ class Dispatcher:
                 full=full, tasks=[desired[key] for key in changed], removed=removed
             )
         return min(delays, default=None)
+
+
+def _rotation_step(cluster: Cluster | None) -> m.RotationStep | None:
+    if cluster is None or cluster.root_rotation is None:
+        return None
+    authorities = ca_rotation.authorities(cluster)
+    return m.RotationStep(
+        id=ca_rotation.step_id(cluster.root_rotation),
+        bundle=authorities.bundle,
+        issuer=authorities.cert,
+        probe_key=derive_probe_key(authorities.key),
+        other_probe_key=derive_probe_key(authorities.other_key),
+    )
 
 
 async def _close(channel: Channel) -> None:

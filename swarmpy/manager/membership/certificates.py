@@ -1,4 +1,4 @@
-"""The leader's certificate service: token-authenticated joins and node certificate renewal."""
+"""The leader's certificate service: token-authenticated joins, certificate renewal and CA rotation."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.dispatcher.dispatcher import managers_of
 from swarmpy.manager.dispatcher.validation import usable_address
 from swarmpy.model import messages as m
-from swarmpy.model.commands import AnyCommand, JoinNode, RenewCertificate, Result
+from swarmpy.model.commands import AnyCommand, ConfirmRotation, JoinNode, RenewCertificate, Result
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError, TokenError, WrongClusterError
 from swarmpy.pki.tokens import role_of_token
+from swarmpy.plan.ca_rotation import authorities
 from swarmpy.ports import Body, Clock, Peer, RemoteError
 from swarmpy.state.snapshot import ClusterState
 
@@ -23,7 +24,7 @@ Submit = Callable[[AnyCommand], Awaitable[Result]]
 
 
 class CertificateService:
-    """Serves `join` and `ca.renew` while this manager is the leader."""
+    """Serves `join`, `ca.renew` and `ca.confirm` while this manager is the leader."""
 
     def __init__(
         self, submit: Submit, state: Callable[[], ClusterState], clock: Clock, refusals: TokenRefusals
@@ -76,7 +77,7 @@ class CertificateService:
             "cluster_id": cluster.id,
             "role": role,
             "certificate": certificate,
-            "root": cluster.root_cert,
+            "root": authorities(cluster).bundle,
             "address": usable_address(_string_field(body, "address", "")) or peer.address,
             "managers": [m.to_body(item) for item in managers_of(self._state())],
         }
@@ -98,7 +99,12 @@ class CertificateService:
         except PkiError as error:
             raise RemoteError("InvalidArgument", str(error)) from None
         await self._submit(RenewCertificate(node=node.id, certificate=certificate))
-        return {"certificate": certificate, "root": cluster.root_cert}
+        return {"certificate": certificate, "root": authorities(cluster).bundle}
+
+    async def confirm(self, peer: Peer, body: Body) -> Body:
+        """Serve `ca.confirm`: {step} -> {}. The caller has completed this phase of a CA rotation."""
+        await self._submit(ConfirmRotation(node=peer.node_id, step=_string_field(body, "step")))
+        return {}
 
     def _cluster(self) -> Cluster:
         cluster = self._state().cluster
@@ -107,7 +113,8 @@ class CertificateService:
         return cluster
 
     def _issue(self, cluster: Cluster, csr: str, node_id: str, role: str) -> str:
-        authority = CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode())
+        signer = authorities(cluster)
+        authority = CertificateAuthority(signer.cert.encode(), signer.key.encode())
         issued = authority.issue(
             csr.encode(), node_id, role, cluster.id, self._clock.now(), cluster.view.certificate_ns
         )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt64, view
@@ -30,9 +32,21 @@ class Dispatcher(Spec, frozen=True):
 
 
 class CAConfig(Spec, frozen=True):
-    """CA settings. `node_cert_expiry` is in ns (default 90 days)."""
+    """CA settings. `node_cert_expiry` is in ns (default 90 days).
+
+    The other fields are untyped, because version 0.1.0 stored them unchecked. The API validates them.
+    """
 
     node_cert_expiry: Int64 = 0
+    force_rotate: Any = 0
+    external_cas: Any = msgspec.field(default=None, name="ExternalCAs")
+    signing_cert: Any = msgspec.field(default=None, name="SigningCACert")
+    signing_key: Any = msgspec.field(default=None, name="SigningCAKey")
+
+    @property
+    def rotations(self) -> int:
+        """The `ForceRotate` counter. Changing it requests a root CA rotation."""
+        return self.force_rotate if type(self.force_rotate) is int and self.force_rotate > 0 else 0
 
 
 class EncryptionConfig(Spec, frozen=True):

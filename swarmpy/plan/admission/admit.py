@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.model import commands as c
-from swarmpy.plan import features
+from swarmpy.plan import ca_rotation, features
 from swarmpy.plan.admission import (
     autoscale,
     cluster,
@@ -61,7 +61,7 @@ def _admit(
             return volume.admit(now, state, command)
         case c.RecordImage() | c.UntagImage() | c.PruneImages():
             return images.admit(state, command)
-        case c.InitCluster() | c.UpdateCluster() | c.AddPools():
+        case c.InitCluster() | c.UpdateCluster() | c.AddPools() | c.ConfirmRotation():
             return _admit_cluster(now, state, command)
         case _:
             return _admit_node(now, state, command, voters)
@@ -86,7 +86,7 @@ def _admit_service(
 
 
 def _admit_cluster(
-    now: int, state: ClusterState, command: c.InitCluster | c.UpdateCluster | c.AddPools
+    now: int, state: ClusterState, command: c.InitCluster | c.UpdateCluster | c.AddPools | c.ConfirmRotation
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.InitCluster():
@@ -95,6 +95,8 @@ def _admit_cluster(
             return cluster.update(now, state, command)
         case c.AddPools():
             return cluster.add_pools(now, state, command)
+        case c.ConfirmRotation():
+            return ca_rotation.confirm(now, state, command)
 
 
 def _admit_file(

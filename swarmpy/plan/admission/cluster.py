@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from ipaddress import ip_network
 
 from msgspec.structs import replace
@@ -13,6 +12,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
+from swarmpy.plan import ca_rotation
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.volumes import affinity
@@ -78,12 +78,15 @@ def validate_spec(text: str) -> None:
             "TaskDefaults.LogDriver is not supported: set --log-driver on each service, or set the "
             "default in /etc/docker/daemon.json on each node"
         )
-    raw = json.loads(text or "{}").get("CAConfig") or {}
-    for unsupported in ("ExternalCAs", "SigningCACert", "SigningCAKey"):
-        if raw.get(unsupported):
-            raise InvalidArgument(
-                f"CAConfig.{unsupported} is not supported: swarmpy uses its own CA; omit this field"
-            )
+    if view.ca_config.external_cas:
+        raise InvalidArgument(
+            "CAConfig.ExternalCAs is not supported: swarmpy uses its own CA; omit this field"
+        )
+    if view.ca_config.signing_cert or view.ca_config.signing_key:
+        raise InvalidArgument(
+            "CAConfig.SigningCACert and SigningCAKey are not supported here: create the cluster without "
+            "them, then run 'swarmpy swarm ca --rotate --ca-cert FILE --ca-key FILE'"
+        )
 
 
 def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list[Change], Result]:
@@ -109,6 +112,10 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         unlock_key=command.new_unlock_key or cluster.unlock_key,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
+    if command.root_rotation is not None:
+        updated = ca_rotation.start(state, updated, command.root_rotation)
+    elif updated.view.ca_config.rotations not in (0, cluster.view.ca_config.rotations):
+        ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
     return [Put(updated, "swarm update")], Result(id=cluster.id)
 
 

@@ -23,7 +23,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import duplicates, features, host_usage
+from swarmpy.plan import ca_rotation, duplicates, features, host_usage
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
@@ -41,7 +41,7 @@ REVOCATION_GRACE_NS = 7 * 24 * 3600 * 1_000_000_000
 
 def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change], Result]:
     """Add a node whose token has been verified and whose certificate has been issued."""
-    require_cluster(state)
+    cluster = require_cluster(state)
     if command.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {command.availability!r} is not active, pause or drain")
     _check_underlay(state, command.id, command.data_address or command.address)
@@ -58,6 +58,7 @@ def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change]
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
+    ca_rotation.check_join(cluster, node)
     if command.role is Role.MANAGER:
         features.check_manager(state, node)
         _check_listen_port(state, node, "join with a different --listen-addr")

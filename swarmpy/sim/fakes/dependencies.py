@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from typing import Any
 
 from cryptography import x509
@@ -16,7 +18,8 @@ from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.ca import digest
 from swarmpy.pki.encryption import Encryptor, PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError
-from swarmpy.pki.identity import IdentityHolder
+from swarmpy.pki.identity import IdentityHolder, is_trusted
+from swarmpy.pki.roots import with_endorsed_root
 from swarmpy.pki.tokens import parse_token
 from swarmpy.ports import (
     Body,
@@ -28,6 +31,7 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
+from swarmpy.sim.fakes.channel import fail_future
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
@@ -41,11 +45,36 @@ MACHINE_ADDRESS_PREFIX = "192.168."
 
 
 class IdentityTransport(SimTransport):
-    """A transport that presents the node's current certificate."""
+    """A transport that presents the node's current certificate, and checks the root CA of its peers."""
 
     def use_identity(self, identity: IdentityHolder, clock: Clock) -> None:
         """Authenticate with `identity`, following renewals. Calls fail while its certificate is not valid."""
         self._identity, self._clock = identity, clock
+        self._peer_certificates: dict[str, bytes] = {}
+        """The DER of each certificate that a peer has presented, by serial."""
+
+    def is_trusted_by(self, bundle: bytes) -> bool:
+        """Whether a root in `bundle` signed this node's certificate."""
+        return is_trusted(_der(self._identity.current), bundle)
+
+    async def close_untrusted(self) -> None:
+        """Abort the channels whose peer's root CA is no longer trusted."""
+        for number in sorted(self.net.channels):
+            end = self.net.channels.get(number)
+            der = self._peer_certificates.get(end.peer.serial) if end and end.transport is self else None
+            if end is not None and der is not None and not self._identity.trusts(der):
+                end.abort("the root CA was rotated")
+
+    def _find_server(self, address: str, future: asyncio.Future[Any]) -> SimTransport | None:
+        server = super()._find_server(address, future)
+        if isinstance(server, IdentityTransport):
+            for one, other in ((self, server), (server, self)):
+                if not other.is_trusted_by(one._identity.current.bundle_pem):
+                    error = TransportError(f"TLS handshake with {address} failed: unknown CA")
+                    self.net.schedule(self.net.delay(server.host, self.host), fail_future, future, error)
+                    return None
+                one._peer_certificates[other.identity.serial] = _der(other._identity.current)
+        return server
 
     def _send_request(self, *args: Any) -> None:
         try:
@@ -66,6 +95,11 @@ class IdentityTransport(SimTransport):
     @identity.setter
     def identity(self, peer: Peer) -> None:
         self._initial_peer = peer
+
+
+@lru_cache(maxsize=256)
+def _der(identity: identities.NodeIdentity) -> bytes:
+    return identity.der
 
 
 class SimDependencies:
@@ -165,10 +199,13 @@ class SimDependencies:
         if not isinstance(bundle, bytes):
             raise TransportError(f"{address} sent no CA bundle")
         pinned.check_digest(digest(bundle))
-        return bundle
+        return with_endorsed_root(bundle, reply)
 
     async def bootstrap_call(self, address: str, bundle: bytes, method: str, body: Body) -> Body:
-        """Make a call without a client certificate."""
+        """Make a call without a client certificate, to a manager under `bundle`."""
+        server = self._machine.sim.net.listeners.get(address)
+        if isinstance(server, IdentityTransport) and not server.is_trusted_by(bundle):
+            raise TransportError(f"TLS handshake with {address} failed: unknown CA")
         return await self._anonymous_transport().call(address, method, body, timeout=10.0)
 
     def _anonymous_transport(self) -> SimTransport:

@@ -38,6 +38,7 @@ class SimProber:
         self._underlay = underlay
         self._on_reply: ReplyCallback | None = None
         self._binding: tuple[str, int, bytes] | None = None
+        self._other_key = b""
         self._last_received: dict[str, tuple[int, float]] = {}
         self._piggybacked_replies: list[tuple[str, int, float]] = []
 
@@ -51,6 +52,14 @@ class SimProber:
         if self._underlay.listeners.setdefault((local, port), self) is not self:
             raise NetworkError(f"cannot listen for overlay probes on {local}, UDP port {port}")
         self._binding = (local, port, key)
+
+    def accept_key(self, key: bytes) -> None:
+        """Also accept frames with this key (b"" for none)."""
+        self._other_key = key
+
+    def _accepts(self, address: str, port: int, key: bytes) -> bool:
+        bound = self._binding
+        return bound is not None and bound[:2] == (address, port) and key in (bound[2], self._other_key)
 
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
         """Send one probe."""
@@ -72,7 +81,7 @@ class SimProber:
 
         def arrive() -> None:
             other = self._underlay.listeners.get((peer, port))
-            if other is not None and other._binding == (peer, port, key):
+            if other is not None and other._accepts(peer, port, key):
                 now = asyncio.get_running_loop().time()
                 other._last_received[local] = number, now
                 other._piggybacked_replies.append((local, echo, now))
@@ -93,17 +102,18 @@ class SimProber:
 
     def _receive_probe(self, peer: str, port: int, sender: str, key: bytes, number: int, size: int) -> None:
         other = self._underlay.listeners.get((peer, port))
-        if other is not None and other._binding == (peer, port, key):
+        if other is not None and other._binding is not None and other._accepts(peer, port, key):
+            reply_key = other._binding[2]
             other._last_received[sender] = number, asyncio.get_running_loop().time()
             self._transmit(
                 peer,
                 sender,
                 MIN_PROBE_SIZE,
-                lambda: self._receive_reply((sender, port, key), peer, number, size),
+                lambda: self._receive_reply((sender, port, reply_key), peer, number, size),
             )
 
     def _receive_reply(self, binding: tuple[str, int, bytes], peer: str, number: int, size: int) -> None:
-        if self._binding == binding and self._on_reply is not None:
+        if self._accepts(*binding) and self._on_reply is not None:
             self._on_reply(peer, number, size)
 
     async def stop(self) -> None:

@@ -118,6 +118,9 @@ class SimTransport:
             timer.cancel()
         return client_end
 
+    async def close_untrusted(self) -> None:
+        """Do nothing: without certificates there is no root CA."""
+
     async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
         """Whether a round trip to `host` completes within `timeout`. The host only needs to have power."""
         net = self.net

@@ -203,7 +203,7 @@ def update(parsed: ParsedArgs) -> int:
 def unsupported(parsed: ParsedArgs) -> int:
     """Reject a `docker swarm` command that this version does not implement."""
     raise CommandError(
-        f"'{parsed.path}' is not supported by this version of swarmpy: root CA rotation and manager "
-        "autolock are not implemented; to rotate join tokens, run `swarmpy join-token --rotate`",
+        f"'{parsed.path}' is not supported by this version of swarmpy: manager "
+        "autolock is not implemented; to rotate join tokens, run `swarmpy join-token --rotate`",
         125,
     )

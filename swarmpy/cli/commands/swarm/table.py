@@ -17,14 +17,21 @@ AUTOLOCK = Flag(
     BOOL,
     "Enable manager autolocking, requiring an unlock key to start a stopped manager (not supported yet)",
 )
+CERT_EXPIRY = Flag(
+    "cert-expiry",
+    DURATION,
+    "Validity period for node certificates (ns|us|ms|s|m|h)",
+    default="2160h0m0s",
+    field="CAConfig.NodeCertExpiry",
+)
+EXTERNAL_CA = Flag(
+    "external-ca",
+    LIST,
+    "Specifications of one or more certificate signing endpoints",
+    unsupported="certificates are signed by the cluster's own CA only",
+)
 SPEC_FLAGS = (
-    Flag(
-        "cert-expiry",
-        DURATION,
-        "Validity period for node certificates (ns|us|ms|s|m|h)",
-        default="2160h0m0s",
-        field="CAConfig.NodeCertExpiry",
-    ),
+    CERT_EXPIRY,
     Flag(
         "dispatcher-heartbeat",
         DURATION,
@@ -32,12 +39,7 @@ SPEC_FLAGS = (
         default="5s",
         field="Dispatcher.HeartbeatPeriod",
     ),
-    Flag(
-        "external-ca",
-        LIST,
-        "Specifications of one or more certificate signing endpoints",
-        unsupported="certificates are signed by the cluster's own CA only",
-    ),
+    EXTERNAL_CA,
     Flag(
         "max-snapshots",
         UINT,
@@ -151,10 +153,17 @@ GROUP = CommandGroup(
         ),
         Command(
             "ca",
-            "Display and rotate the root CA (not supported yet)",
-            UNSUPPORTED_HANDLER,
-            count=(0, -1),
-            raw=True,
+            "Display and rotate the root CA",
+            "swarmpy.cli.commands.swarm.ca:run",
+            flags=(
+                Flag("ca-cert", STRING, "PEM file with the new root CA certificate"),
+                Flag("ca-key", STRING, "PEM file with the new root CA key"),
+                CERT_EXPIRY,
+                Flag("detach", BOOL, "Exit immediately instead of waiting for the rotation", short="d"),
+                EXTERNAL_CA,
+                Flag("quiet", BOOL, "Suppress progress output", short="q"),
+                Flag("rotate", BOOL, "Rotate the root CA, to a generated one unless --ca-cert is given"),
+            ),
         ),
         Command("unlock", "Unlock swarm (not supported yet)", UNSUPPORTED_HANDLER, count=(0, -1), raw=True),
         Command(

@@ -1,0 +1,165 @@
+"""Handler for `swarmpy swarm ca`: shows the root certificate, or rotates it and follows the progress."""
+
+from __future__ import annotations
+
+import io
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from swarmpy.cli.client import ApiError, Client
+from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter
+from swarmpy.cli.commands.service.spec import apply_fields
+from swarmpy.cli.commands.swarm.table import CERT_EXPIRY
+from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+
+PHASES = {
+    "trust": "nodes that trust the new root",
+    "issue": "nodes with a new certificate",
+    "retire": "nodes that dropped the old root",
+}
+MAX_FILE_BYTES = 16 * 1024
+MAX_UNAVAILABLE_POLLS = 5
+"""Consecutive polls that may find no leader. The daemon itself waits for one before it fails a poll."""
+ADVICE_DELAY, SLOW_NODE_DELAY = 2.0, 15.0
+"""Seconds in one phase before the nodes that need attention, and then all that are waited for, are reported.
+Every node reconnects once during a rotation, which is not worth a warning.
+"""
+SLOW_NODE = "it is ready but has not confirmed: check 'swarmpy info' and the daemon's log there"
+MAX_NAMES = 5
+
+
+def run(parsed: ParsedArgs) -> int:
+    """Show or rotate the root CA."""
+    client = Client(parsed.host)
+    if not parsed.get_bool("rotate"):
+        for flag in ("ca-cert", "ca-key", "cert-expiry"):
+            if parsed.has(flag):
+                raise CommandError(f"`--{flag}` flag requires the `--rotate` flag to update the CA")
+        _show(client)
+        return 0
+    _start(client, parsed)
+    if not parsed.get_bool("detach"):
+        root = _follow(client, quiet=parsed.get_bool("quiet"))
+        if not parsed.get_bool("quiet"):
+            echo(root.strip())
+            warn("The join tokens have changed, and earlier backups hold the old CA: take a new backup.")
+    return 0
+
+
+def _show(client: Client) -> None:
+    cluster = client.get("/swarm")
+    echo(cluster["TLSInfo"]["TrustRoot"].strip())
+    if cluster.get("RootRotationInProgress") and (rotation := _poll(client)["rotation"]):
+        warn(f"A rotation is in progress; {PHASES[rotation['phase']]}: {_count(rotation)}")
+        for node in rotation["waiting"]:
+            warn(_waiting_message(node, node["advice"] or "it has not confirmed yet"))
+
+
+def _start(client: Client, parsed: ParsedArgs) -> None:
+    if parsed.has("ca-cert") != parsed.has("ca-key"):
+        raise CommandError("--ca-cert and --ca-key must be given together: external CAs are not supported")
+    supplied = {
+        field: _read_pem(flag, parsed.get_str(flag))
+        for flag, field in (("ca-cert", "SigningCACert"), ("ca-key", "SigningCAKey"))
+        if parsed.has(flag)
+    }
+    cluster = client.get("/swarm")
+    if _is_older_daemon(client):
+        raise CommandError(
+            "this daemon cannot rotate the root CA: upgrade every node to swarmpy 0.2.0 or later"
+        )
+    spec = cluster["Spec"]
+    apply_fields(spec, (CERT_EXPIRY,), parsed)
+    config = spec["CAConfig"]
+    config.update(supplied or {"ForceRotate": config.get("ForceRotate", 0) + 1})
+    client.call("POST", "/swarm/update", spec, query={"version": str(cluster["Version"]["Index"])})
+
+
+def _is_older_daemon(client: Client) -> bool:
+    """Version 0.1.0 would accept the request and do nothing."""
+    try:
+        client.get("/swarmpy/v1/ca")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return True
+    return False
+
+
+def _read_pem(flag: str, path: str) -> str:
+    try:
+        with Path(path).open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise CommandError(f"cannot read --{flag} {path}: {error.strerror}") from None
+    if len(data) > MAX_FILE_BYTES or b"-----BEGIN " not in data:
+        raise CommandError(
+            f"invalid --{flag} {path}: it must be a PEM file of at most {MAX_FILE_BYTES} bytes"
+        )
+    return data.decode(errors="replace")
+
+
+def _follow(client: Client, *, quiet: bool) -> str:
+    """Display the progress until no rotation is left, and return the root certificate."""
+    writer = ProgressWriter(io.StringIO() if quiet else sys.stdout, plain=quiet or not sys.stdout.isatty())
+    phase, since, total, reported = "", 0.0, 0, set[str]()
+    try:
+        while rotation := (status := _poll(client))["rotation"]:
+            if rotation["phase"] != phase:
+                phase, since = rotation["phase"], time.monotonic()
+            total = rotation["nodes"]
+            _draw(writer, rotation)
+            for message in _warnings(rotation, time.monotonic() - since):
+                if message not in reported:
+                    reported.add(message)
+                    writer.report(message)
+            time.sleep(POLL_INTERVAL)
+    except KeyboardInterrupt:
+        warn("Operation continuing in background. Run `swarmpy swarm ca` to check its progress.")
+        raise
+    for label in PHASES.values() if total else ():
+        writer.update_line(label, f"{total}/{total}")
+    return str(status["root"])
+
+
+def _poll(client: Client) -> Any:
+    for _ in range(MAX_UNAVAILABLE_POLLS):
+        try:
+            return client.get("/swarmpy/v1/ca")
+        except ApiError as error:
+            if error.status != 503:
+                raise
+            time.sleep(POLL_INTERVAL)
+    return client.get("/swarmpy/v1/ca")
+
+
+def _draw(writer: ProgressWriter, rotation: dict[str, Any]) -> None:
+    writer.update_line("desired root digest", rotation["digest"])
+    for phase, label in PHASES.items():
+        if phase == rotation["phase"]:
+            names = [node["name"] for node in rotation["waiting"]]
+            listed = ", ".join(names[:MAX_NAMES]) + (", ..." if len(names) > MAX_NAMES else "")
+            writer.update_line(label, _count(rotation) + (f", waiting for {listed}" if names else ""))
+            return
+        writer.update_line(label, f"{rotation['nodes']}/{rotation['nodes']}")
+
+
+def _count(rotation: dict[str, Any]) -> str:
+    return f"{rotation['nodes'] - len(rotation['waiting'])}/{rotation['nodes']}"
+
+
+def _warnings(rotation: dict[str, Any], seconds: float) -> list[str]:
+    """Return the advice that is due after `seconds` in the current phase."""
+    return [
+        _waiting_message(node, node["advice"] or SLOW_NODE)
+        for node in rotation["waiting"]
+        if seconds >= (ADVICE_DELAY if node["advice"] else SLOW_NODE_DELAY)
+    ]
+
+
+def _waiting_message(node: dict[str, Any], reason: str) -> str:
+    return escape_control(f"Waiting for node {node['name']}; {reason}")
