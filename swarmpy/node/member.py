@@ -109,8 +109,7 @@ class ClusterMember:
         )
         self._manager: Manager | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._role_changed = asyncio.Event()
-        self._role_applied = asyncio.Event()
+        self._role_changed, self._role_applied = asyncio.Event(), asyncio.Event()
         self._role = self._identity.certificate.role
         self._managers_changed = asyncio.Event()
         self._listening = False
