@@ -21,6 +21,7 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.ca_rotation import authorities
 from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.plan.restore import restore
 from swarmpy.ports import RemoteError, RestoreRequest, TransportError
@@ -49,7 +50,7 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
     listening = addresses.resolve_listen(request.listen_address, deps.interfaces)
     advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
     cluster, node_id = require_cluster(request.state), random_id(deps.entropy.token)
-    identity, address = _issue_identity(cluster, node_id, deps.clock.now()), addresses.join(*advertised)
+    identity, address = issue_identity(cluster, node_id, deps.clock.now()), addresses.join(*advertised)
     manager = JoinNode(
         id=node_id,
         role=Role.MANAGER,
@@ -75,12 +76,13 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
     return RestoredCluster(record, identity, state)
 
 
-def _issue_identity(cluster: Cluster, node_id: str, now: int) -> NodeIdentity:
-    key, csr = make_key_and_csr()
+def issue_identity(cluster: Cluster, node_id: str, now: int) -> NodeIdentity:
+    """Issue a manager's identity, as the leader would in the current phase of any CA rotation."""
+    (key, csr), signer = make_key_and_csr(), authorities(cluster)
     try:
-        authority = CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode())
+        authority = CertificateAuthority(signer.cert.encode(), signer.key.encode())
         certificate = authority.issue(csr, node_id, "manager", cluster.id, now, cluster.view.certificate_ns)
-        identity = NodeIdentity(certificate, key, cluster.root_cert.encode())
+        identity = NodeIdentity(certificate, key, signer.bundle.encode())
         identity.check(now)
     except PkiError as error:
         raise InvalidArgument(
