@@ -80,12 +80,12 @@ def lookup_digest(client: Client, image: str, auth: str) -> tuple[str, list[dict
     except CommandError:
         return None
     digest = (info.get("Descriptor") or {}).get("digest", "")
-    platforms = [_normalize_platform(item) for item in info.get("Platforms") or []]
+    platforms = [normalize_platform(item) for item in info.get("Platforms") or []]
     pinned = f"{image}@{digest}" if digest and "@" not in image else image
     return pinned, [platform for platform in platforms if platform] if platforms else None
 
 
-def _normalize_platform(info: dict[str, Any]) -> dict[str, str]:
+def normalize_platform(info: dict[str, Any]) -> dict[str, str]:
     """Normalize a platform for placement. Drops the arm architecture (too many variants) and unknown
     platforms.
     """

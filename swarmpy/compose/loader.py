@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmpy.compose import document, schema
+from swarmpy.compose.build import set_default_context
 from swarmpy.compose.context import Context, display_name
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
@@ -45,8 +46,10 @@ def load(
         service = definition.clone()
         wanted = service.pop("profiles", None)
         if not wanted or "*" in active or active.intersection(wanted):
-            if not service.get("image"):
-                raise ComposeError(service.where, f"service {quote(name)} has no image; set `image`")
+            if not service.get("image") and "build" not in service:
+                raise ComposeError(
+                    service.where, f"service {quote(name)} has no image; set `image` or `build`"
+                )
             _resolve_environment(service, environ, context)
             services[name] = service
     if not services:
@@ -109,6 +112,8 @@ def _load_files(paths: Sequence[str], context: Context, where: str, chain: tuple
         result = model if result is None else merge_files(result, model, context)
     if result is None:
         raise ComposeError(where, "`include` names no file; add a path")
+    for service in result.get("services", {}).values():
+        set_default_context(service, context)
     return result
 
 

@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import shortforms
+from swarmpy.compose import build, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError
@@ -240,6 +240,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **dict.fromkeys(("command", "entrypoint"), shortforms.command),
     **dict.fromkeys(("labels", "sysctls"), pairs()),
     **dict.fromkeys(("secrets", "configs"), sequence(_file_reference)),
+    "build": build.section,
     "cpus": cpus,
     "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
     "deploy": _deploy,
@@ -257,7 +258,6 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "stop_grace_period": duration,
     "ulimits": named(_ulimit),
     "volumes": sequence(_mount),
-    **ignored("build", "build and push the image before deploying"),
     **ignored("container_name", "containers are named after their tasks"),
     **ignored("depends_on", "start order is not enforced; a task that fails is restarted"),
     **ignored("expose links external_links", "services on one network reach each other by name on all ports"),

@@ -7,6 +7,7 @@ import os
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
 from swarmpy.compose.merge import KINDS
@@ -40,7 +41,9 @@ def convert(project: Project, namespace: str) -> Stack:
     stack = Stack(warnings=list(project.warnings))
     networks: dict[str, Section] = {}
     for name, service in project.model["services"].items():
-        stack.services.append(service_spec(name, service, scope))
+        named = service.clone()
+        named["image"] = image_name(name, service, namespace)
+        stack.services.append(service_spec(name, named, scope))
         stack.locations[f"service/{namespace}_{name}"] = service.where
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))

@@ -50,6 +50,7 @@ BENCHES = (
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("volumes", 3, "moving a 1 GB volume, compared with tar and nc", trial=("--megabytes", "20", *ONCE)),
+    Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
     Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),
     Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),
     Bench("balancer", 2, "load balancer programming and connection setup", trial=(*ONCE, "--connections", "500")),

@@ -189,3 +189,68 @@ def test_interruptions_repair_loss_of_the_builder_and_a_late_joiner(cluster: Clu
         wait_until(lambda on=node: cluster.container_ids("app", on), 60, f"the task runs on {node}")
         assert loaded(cluster, node) == {image}
     wait_until(lambda: damaged.exists() and damaged.read_bytes() == content, 30, "the blob is repaired")
+
+
+STACK = """
+services:
+  Web:
+    build:
+      context: app
+      target: final
+      args: {GREETING: hello}
+      labels: {team: a}
+    deploy:
+      mode: global
+      placement: {constraints: [node.role==worker]}
+      update_config: {parallelism: 0, monitor: 1ms}
+  inline:
+    image: tool:1
+    build:
+      context: app
+      dockerfile_inline: |
+        FROM sleeper
+        COPY . /src
+    deploy: {replicas: 0}
+"""
+DOCKERFILE = """
+FROM sleeper AS final
+ARG GREETING
+ENV GREETING=$GREETING
+COPY . /src
+FROM absent
+"""
+
+
+@pytest.mark.docker_cli
+def test_stack_deploy_builds_and_pushes(images: Cluster, tmp_path: Path) -> None:
+    def deploy(*flags: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        args = ["stack", "deploy", "-c", str(tmp_path / "compose.yaml"), *flags, "s"]
+        return images.swarmpy(*args, check=check, seconds=90)
+
+    (app := tmp_path / "app").mkdir()
+    (tmp_path / "compose.yaml").write_text(STACK)
+    for name, text in {"Dockerfile": DOCKERFILE, "version": "1", "key": "", ".dockerignore": "key\n"}.items():
+        (app / name).write_text(text)
+    assert "service Web has not been built: deploy with --build" in deploy(check=False).stderr
+    deploy("--build")
+    (container,) = images.container_ids("s_Web", "w2")
+    script = "echo $GREETING $(cat /src/version) $(ls /src)"
+    assert (
+        images.engine("exec", container, "sh", "-c", script, node="w2").stdout
+        == "hello 1 Dockerfile version\n"
+    )
+
+    assert "Stack s is up to date" in deploy("--build", "-d").stdout
+    unbuilt = deploy("-d")
+    assert (unbuilt.stdout, unbuilt.stderr) == ("Stack s is up to date\n", "")
+    pushed = listed(images).keys()
+    (app / "version").write_text("2")
+    assert "~ service s_Web (restarts 2 tasks)" in deploy("--build", "--plan").stdout
+    (app / "Dockerfile").write_text("FROM sleeper AS final\nCOPY absent /\n")
+    failed = deploy("--build", "-q", check=False)
+    assert (failed.returncode, failed.stderr.splitlines()[-1]) == (1, "Nothing was changed.")
+    assert (listed(images).keys(), images.container_ids("s_Web", "w2")) == (pushed, [container])
+
+    (app / "Dockerfile").write_text(DOCKERFILE)
+    deploy("--build", "-q")
+    assert read_file(images, "s_Web", "w1", "/src/version") == "2"

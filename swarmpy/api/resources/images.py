@@ -54,11 +54,12 @@ class ImagesApi:
         descriptor = {"mediaType": CONFIG_MEDIA_TYPE, "digest": image.digest, "size": image.config_size}
         return render.json_response({"Descriptor": descriptor, "Platforms": [_platform(image)]})
 
-    async def list_images(self, _request: web.Request) -> web.Response:
-        """List the pushed images, newest first, with their users and the nodes that have them."""
+    async def list_images(self, request: web.Request) -> web.Response:
+        """List the pushed images, newest first. ?local=1 does not ask the nodes which of them they have."""
         control = self._context.control()
         state = await control.read_state()
-        nodes = await inventory.collect(control, state) if state.images.rows else []
+        ask = bool(state.images.rows) and not strict_flag(request, "local")
+        nodes = await inventory.collect(control, state) if ask else []
         uses = images.uses(state)
         listed = [
             _image(image)

@@ -17,6 +17,7 @@ from swarmpy.cli.commands.service.port_conflicts import (
     warn_of_late_conflicts,
 )
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
+from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.progress import wait_for_services
 from swarmpy.cli.format.human import escape_control
@@ -24,6 +25,8 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 IMAGE_LABEL = "com.docker.stack.image"
+PUSHED_LABEL_PATH = "TaskTemplate.ContainerSpec.Labels[io.swarmpy.image]"
+"""Left out of plans: the label follows the image, and an image that is only planned is not pushed yet."""
 MAX_CONCURRENT_LOOKUPS = 8
 """Maximum number of concurrent registry lookups."""
 DEPLOY_TIMEOUT = 300.0
@@ -59,19 +62,23 @@ def deploy(parsed: ParsedArgs) -> int:
     name, resolve = validate_stack_name(parsed.args[0]), parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
+    project = _load_project(parsed)
     try:
-        stack = compose.convert(_load_project(parsed), name)
+        stack = compose.convert(project, name)
     except compose.ComposeError as error:
         raise CommandError(str(error)) from None
     for warning in stack.warnings:
         warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
+    built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
-    _pin_images(client.host, stack.services, deployed, auth, resolve)
+    _pin_images(client.host, stack.services, deployed, auth, resolve, built)
+    if built:
+        _push(client, name, stack, auth, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
-    steps = _send_deploy(client, name, stack, auth, parsed)
+    steps = _send_deploy(client, name, stack, auth, parsed, plan=parsed.get_bool("plan"))
     for step in steps:
         for warning in step["warnings"]:
             warn(
@@ -97,6 +104,33 @@ def deploy(parsed: ParsedArgs) -> int:
     return 0
 
 
+def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> list[str]:
+    """With --build, build the images and return their names."""
+    if not parsed.get_bool("build"):
+        built_images.check_pushed(client, project, name)
+        return []
+    list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
+    return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
+
+
+def _push(
+    client: Client,
+    name: str,
+    stack: compose.Stack,
+    auth: dict[str, str],
+    built: list[str],
+    parsed: ParsedArgs,
+) -> None:
+    """Push the built images and pin their services. With --plan, nothing is pushed."""
+    plan = parsed.get_bool("plan")
+    if not plan:
+        _send_deploy(client, name, stack, auth, parsed, plan=True)  # an invalid stack must not move names
+    pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
+    for spec in stack.services:
+        if pin := pins.get(image_registry.with_default_tag(_container_spec(spec)["Image"])):
+            _pin_image(spec, *pin)
+
+
 def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -> None:
     actions = {step["name"]: step["action"] for step in steps if step["kind"] == "service"}
     for service in services:
@@ -109,7 +143,7 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
 
 
 def _send_deploy(
-    client: Client, name: str, stack: compose.Stack, auth: dict[str, str], parsed: ParsedArgs
+    client: Client, name: str, stack: compose.Stack, auth: dict[str, str], parsed: ParsedArgs, *, plan: bool
 ) -> list[Step]:
     body = {
         "Networks": stack.networks,
@@ -119,7 +153,7 @@ def _send_deploy(
         "RegistryAuth": auth,
         "Prune": parsed.get_bool("prune"),
     }
-    query = {"plan": "true"} if parsed.get_bool("plan") else None
+    query = {"plan": "true"} if plan else None
     try:
         return list(client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", body, query=query)["steps"])
     except ApiError as error:
@@ -159,17 +193,24 @@ def _registry_auth(services: list[Spec]) -> dict[str, str]:
 
 
 def _pin_images(
-    host: str, services: list[Spec], deployed: dict[str, Spec], auth: dict[str, str], resolve: str
+    host: str,
+    services: list[Spec],
+    deployed: dict[str, Spec],
+    auth: dict[str, str],
+    resolve: str,
+    built: list[str],
 ) -> None:
     """Pin each service's image digest and platforms.
 
     An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
-    registry outage restarts nothing.
+    registry outage restarts nothing. The `built` images are left to `_push`.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
     kept: set[str] = set()
     for spec in services:
         image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})
+        if image_registry.with_default_tag(image) in built:
+            continue
         same_in_file = old.get("Labels", {}).get(IMAGE_LABEL) == image
         # `service update --image` changes the image but not the label.
         unchanged = same_in_file and image_registry.is_pinned_from(_container_spec(old)["Image"], image)
@@ -222,7 +263,7 @@ def _print_plan(steps: list[Step]) -> None:
             count = step["restarts"]
             restarts = f" (restarts {count or 'no'} {'task' if count == 1 else 'tasks'})"
         echo(f"{_ACTION_SYMBOLS[step['action']]} {step['kind']} {step['name']}{restarts}")
-        for change in step["changes"]:
+        for change in (item for item in step["changes"] if item["path"] != PUSHED_LABEL_PATH):
             echo(
                 escape_control(
                     f"    {change['path']}: {_format_value(change['old'])} -> {_format_value(change['new'])}"

@@ -18,6 +18,9 @@ _FILE_FLAGS = (
 )
 _DEPLOY_FLAGS = (
     *_FILE_FLAGS,
+    Flag(
+        "build", BOOL, "Build the images of the `build` sections on the manager, and push them to the cluster"
+    ),
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("prune", BOOL, "Remove services that are no longer in the file"),

@@ -1,0 +1,66 @@
+"""The images of a stack's `build` sections: builds and pushes them, or finds the ones pushed earlier."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy import compose
+from swarmpy.cli import image_registry
+from swarmpy.cli.client import Client
+from swarmpy.cli.commands.image.handlers import IMAGES, push_image
+from swarmpy.cli.format.output import warn
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.compose import build as sections
+
+Pins = dict[str, tuple[str, Any]]
+"""By NAME:TAG, the pinned reference and its platforms."""
+
+
+def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> list[str]:
+    """Build the stack's images on the daemon's Engine, and return their names. Raises CommandError."""
+    from swarmpy.cli.commands.image.build import build_all
+
+    try:
+        builds = sections.builds(project.model, name)
+    except compose.ComposeError as error:
+        raise CommandError(str(error)) from None
+    for item in builds:
+        if not image_registry.is_reference(item.image):
+            raise CommandError(f"{item.where}: invalid image name {item.image!r}: use lower-case NAME[:TAG]")
+    if not builds:
+        warn("Warning: --build has no effect: no service has a `build` section")
+    build_all(client, builds, quiet=quiet)
+    return [image_registry.with_default_tag(item.image) for item in builds]
+
+
+def push(host: str, names: list[str], *, quiet: bool, dry_run: bool) -> Pins:
+    """Push the built images, or with `dry_run` only find their IDs."""
+    images = {name: push_image(Client(host), name, quiet=quiet, dry_run=dry_run) for name in names}
+    return {name: _pin(name, image) for name, image in images.items()}
+
+
+def check_pushed(client: Client, project: compose.Project, name: str) -> None:
+    """For a deployment without --build, report each `build` section whose image was never pushed.
+
+    That is an error if the service has no `image`, because the generated name is in no registry.
+    """
+    services = {key: item for key, item in project.model["services"].items() if "build" in item}
+    pushed = (
+        {tag for image in client.get(IMAGES, local="1")["images"] for tag in image["tags"]}
+        if services
+        else ()
+    )
+    for key, service in services.items():
+        image = image_registry.with_default_tag(sections.image_name(key, service, name))
+        if image in pushed:
+            continue
+        if not service.get("image"):
+            raise CommandError(
+                f"{service.at('build')}: service {key} has not been built: deploy with --build"
+            )
+        warn(f"Warning: {service.at('build')}: without --build, service {key} runs {image} from its registry")
+
+
+def _pin(name: str, image: dict[str, Any]) -> tuple[str, Any]:
+    platform = image_registry.normalize_platform(image["platform"])
+    return f"{name}@{image['id']}", [platform] if platform else None
