@@ -7,6 +7,7 @@ so that the sender drops a corrupt copy. Any other message ends the transfer.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
@@ -15,6 +16,9 @@ from swarmpy.model.errors import ClusterError, PermissionDenied, Unavailable
 from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import Body, Stream
 from swarmpy.ports.images import BlobStore
+
+IDLE_TIMEOUT = 120.0
+"""Seconds that a receiver waits for the next message."""
 
 RECEIVE = "image.receive"
 """Answers a node's `image.request` call. The node receives blobs for its Engine."""
@@ -76,7 +80,7 @@ async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None
                 yield data
     except CorruptBlobError:
         await stream.send({"verify": blob.digest})
-        await stream.recv()
+        await _next_message(stream)
         raise
 
 
@@ -99,8 +103,16 @@ async def copy_missing(stream: Stream, store: BlobStore, image: Image) -> None:
                 await store.write(blob, chunks)
 
 
+async def _next_message(stream: Stream) -> Body:
+    try:
+        async with asyncio.timeout(IDLE_TIMEOUT):
+            return await stream.recv()
+    except TimeoutError:
+        raise Unavailable(f"the sender was silent for {IDLE_TIMEOUT:g} s") from None
+
+
 async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
-    while message := await stream.recv():
+    while message := await _next_message(stream):
         if not isinstance(data := message.get("data"), bytes) or not data:
             raise Unavailable(str(message.get("failed", "malformed message"))[:500])
         yield data

@@ -23,6 +23,8 @@ import msgpack
 import msgspec
 from hypothesis import strategies as st
 
+from swarmpy.adapters.images.archive import unpack
+from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.nftables import conflicts
 from swarmpy.adapters.raft.consensus import messages as raft_messages
 from swarmpy.adapters.raft.entries import Membership
@@ -55,7 +57,7 @@ from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import autoscale, codec, messages
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
-from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
@@ -66,6 +68,7 @@ from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.snapshot import ClusterState
+from tests.adapters.test_image_archive import export
 from tests.fuzz.bytes_ import (
     BODIES,
     JSON_BYTES,
@@ -130,6 +133,24 @@ def backup_files(data: bytes) -> None:
 def backup_plaintexts(data: bytes) -> None:
     with suppress(backup.BackupError):
         assert backup_file.decode(data).state.cluster is not None
+
+
+# ---- image archives
+
+
+@target(st.lists(st.tuples(st.integers(-12_000, 1_500), st.binary(max_size=8)), max_size=3))
+def image_archives(edits: list[tuple[int, bytes]]) -> None:
+    """An export is refused and leaves no file, or exactly its image's blobs are stored."""
+    data = bytearray(export())
+    for offset, replacement in edits:
+        data[offset : offset + len(replacement)] = replacement
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            blobs = unpack(io.BytesIO(data), FileBlobStore(Path(directory, "store"))).blobs
+        except FailedPrecondition:
+            blobs = ()
+        stored = {f"sha256:{path.name}" for path in Path(directory).rglob("*") if path.is_file()}
+        assert stored == {blob.digest for blob in blobs}
 
 
 # ---- RPC transport
@@ -803,7 +824,8 @@ def audit_values(text: str) -> None:
 
 _COMPOSE_KEYS = st.sampled_from(
     ["target", "source", "published", "type", "mode", "test", "disable", "replicas", "resources", "limits",
-     "cpus", "soft", "hard", "service", "default", "aliases", "driver", "options", "tmpfs", "size", "<<"]
+     "cpus", "soft", "hard", "service", "default", "aliases", "driver", "options", "tmpfs", "size", "<<", "context",
+     "args", "ssh"]
 )  # fmt: skip
 _COMPOSE_VALUES = st.recursive(
     st.sampled_from(

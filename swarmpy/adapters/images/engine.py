@@ -119,6 +119,16 @@ class DockerImages:
                 raise
         if failure is not None:
             raise failure
+        if set(blobs) != set(image.blobs) and not await self._is_complete(image.id):
+            await self.remove(image.id)
+            raise EngineError("it has some of the layers only with another compression")
+
+    async def _is_complete(self, image_id: str) -> bool:
+        """The containerd store accepts an image without all of its blobs, and then hides or marks it."""
+        query = {"filters": json.dumps({"reference": [engine_tag(image_id)]}), "manifests": "1"}
+        listed = await self._client.request("GET", "/images/json", query=query) or []
+        manifests = [manifest for item in listed for manifest in item.get("Manifests") or ()]
+        return bool(listed) and all(manifest.get("Available") for manifest in manifests)
 
     async def _load(self, image: Image, archive: AsyncIterator[bytes]) -> None:
         headers, query = {"Content-Type": "application/x-tar"}, {"quiet": 1}

@@ -37,10 +37,9 @@ def push_image(client: Client, name: str, *, quiet: bool, dry_run: bool = False)
                     progress.count(event["image"], event["bytes"], event["total"])
                 else:
                     progress.handle(event)
-                if progress.done:
-                    client.close()
-                    return dict(event)
-    raise CommandError(f"the daemon stopped before {name} was pushed: push it again")
+    if not progress.done:
+        raise CommandError(f"the daemon stopped before {name} was pushed: push it again")
+    return dict(event)
 
 
 def push(parsed: ParsedArgs) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -78,7 +79,7 @@ def deploy(parsed: ParsedArgs) -> int:
     if built:
         _push(client, name, stack, auth, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
-    steps = _send_deploy(client, name, stack, auth, parsed, plan=parsed.get_bool("plan"))
+    steps = _send_deploy(client, name, stack, auth, parsed)
     for step in steps:
         for warning in step["warnings"]:
             warn(
@@ -124,7 +125,7 @@ def _push(
     """Push the built images and pin their services. With --plan, nothing is pushed."""
     plan = parsed.get_bool("plan")
     if not plan:
-        _send_deploy(client, name, stack, auth, parsed, plan=True)  # an invalid stack must not move names
+        _send_deploy(client, name, stack, auth, parsed, validate=True)  # an invalid stack must not move names
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
     for spec in stack.services:
         if pin := pins.get(image_registry.with_default_tag(_container_spec(spec)["Image"])):
@@ -143,7 +144,13 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
 
 
 def _send_deploy(
-    client: Client, name: str, stack: compose.Stack, auth: dict[str, str], parsed: ParsedArgs, *, plan: bool
+    client: Client,
+    name: str,
+    stack: compose.Stack,
+    auth: dict[str, str],
+    parsed: ParsedArgs,
+    *,
+    validate: bool = False,
 ) -> list[Step]:
     body = {
         "Networks": stack.networks,
@@ -153,7 +160,7 @@ def _send_deploy(
         "RegistryAuth": auth,
         "Prune": parsed.get_bool("prune"),
     }
-    query = {"plan": "true"} if plan else None
+    query = {"plan": "true"} if validate or parsed.get_bool("plan") else None
     try:
         return list(client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", body, query=query)["steps"])
     except ApiError as error:
@@ -198,7 +205,7 @@ def _pin_images(
     deployed: dict[str, Spec],
     auth: dict[str, str],
     resolve: str,
-    built: list[str],
+    built: Collection[str] = (),
 ) -> None:
     """Pin each service's image digest and platforms.
 

@@ -1,0 +1,105 @@
+"""The blob store and image archives, on real files."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import io
+import json
+import tarfile
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.images import store as stores
+from swarmpy.adapters.images.archive import pack, unpack
+from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.image_transfer import CorruptBlobError, read_blob
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import engine_tag
+
+LAYERS = (b"base" * 200_000, gzip.compress(b"top", mtime=0))
+
+
+def export(architecture: str = "amd64", without: str = "") -> bytes:
+    """Return an archive in the legacy layout, whose first layer is repeated as a link."""
+    contents = (LAYERS[0], b"top", LAYERS[0])
+    diff_ids = [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in contents]
+    manifest = [
+        {"Config": "c.json", "RepoTags": ["nginx:latest"], "Layers": [f"{n}/layer.tar" for n in "123"]}
+    ]
+    files = {
+        "1/layer.tar": LAYERS[0],
+        "2/layer.tar": LAYERS[1],
+        "../outside": b"x",
+        "c.json": json.dumps(
+            {"os": "linux", "architecture": architecture, "rootfs": {"diff_ids": diff_ids}}
+        ).encode(),
+        "manifest.json": json.dumps(manifest).encode(),
+    }
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w") as tar:
+        link = tarfile.TarInfo("3/layer.tar")
+        link.type, link.linkname = tarfile.SYMTYPE, "../1/layer.tar"
+        tar.addfile(link)
+        for name, data in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(data)
+            if name != without:
+                tar.addfile(member, io.BytesIO(data))
+    return out.getvalue()
+
+
+def files_in(directory: Path) -> list[Path]:
+    return [path for path in directory.rglob("*") if path.is_file()]
+
+
+async def test_a_packed_image_has_only_its_own_blobs_and_tag(tmp_path: Path) -> None:
+    store = FileBlobStore(tmp_path / "a")
+    image = unpack(io.BytesIO(export()), store)
+    assert [layer.compression for layer in image.layers] == ["", "gzip", ""]
+    assert len(files_in(tmp_path)) == 3
+    packed = b"".join([data async for data in pack(image, image.blobs[:3], partial(read_blob, store))])
+    with tarfile.open(fileobj=io.BytesIO(packed)) as tar:
+        assert [entry["RepoTags"] for entry in json.load(tar.extractfile("manifest.json"))] == [
+            [engine_tag(image.id)]
+        ]
+        assert len(tar.getnames()) == 3 + 4
+    assert unpack(io.BytesIO(packed), FileBlobStore(tmp_path / "b")) == image
+
+
+@pytest.mark.parametrize(
+    "archive", [b"", export()[:5000], export(without="2/layer.tar"), export(without="manifest.json")], ids=len
+)
+def test_a_broken_export_leaves_nothing(tmp_path: Path, archive: bytes) -> None:
+    with pytest.raises(FailedPrecondition, match="cannot read the Engine's export"):
+        unpack(io.BytesIO(archive), FileBlobStore(tmp_path))
+    assert files_in(tmp_path) == []
+
+
+def test_space_is_reserved_for_the_raft_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stores, "RESERVED_BYTES", 1 << 60)
+    with pytest.raises(FailedPrecondition, match="swarmpy image prune"):
+        unpack(io.BytesIO(export()), FileBlobStore(tmp_path))
+
+
+@pytest.mark.parametrize("damaged", [b"", LAYERS[0][:-1] + b"x", LAYERS[0] + b"x"], ids=len)
+async def test_a_corrupt_blob_is_dropped_and_not_copied(tmp_path: Path, damaged: bytes) -> None:
+    source, target = FileBlobStore(tmp_path / "a"), FileBlobStore(tmp_path / "b")
+    layer = unpack(io.BytesIO(export()), source).layers[0]
+    source.path(layer.digest).write_bytes(damaged)
+    with pytest.raises(CorruptBlobError):
+        await target.write(layer, read_blob(source, layer))
+    assert (layer.digest in source.digests(), files_in(tmp_path / "b")) == (False, [])
+
+
+async def test_a_sweep_waits_for_holds(tmp_path: Path) -> None:
+    store = FileBlobStore(tmp_path)
+    with store.hold():
+        image = unpack(io.BytesIO(export()), store)
+        await store.sweep(())
+        assert len(store.digests()) == 3
+    (tmp_path / "tmp" / "left-by-a-crash").write_text("")
+    await store.sweep([image.digest])
+    assert files_in(tmp_path) == [store.path(image.digest)]

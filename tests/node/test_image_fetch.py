@@ -1,0 +1,136 @@
+"""An agent's fetcher against managers' replicas, with real blob stores and in-memory streams."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmpy import image_transfer
+from swarmpy.adapters.images.archive import unpack
+from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.agent.tasks.pushed_images import ImageFetcher
+from swarmpy.manager.images import ImageReplica
+from swarmpy.model.commands import RecordImage
+from swarmpy.model.errors import PermissionDenied
+from swarmpy.model.images import parse_config
+from swarmpy.model.objects import Blob, Image, Node
+from swarmpy.plan.template import NodeContext
+from swarmpy.ports import Body, EngineError, Peer
+from swarmpy.ports.images import ImagePorts, ReadBlob
+from tests.adapters.test_image_archive import LAYERS, export
+from tests.plan.test_images import Cluster
+
+WORKER = Peer("node-w1", "worker", "", "")
+
+
+class End:
+    """One end of a stream."""
+
+    def __init__(self, inbox: asyncio.Queue[Body], outbox: asyncio.Queue[Body]) -> None:
+        self.recv, self.send = inbox.get, outbox.put
+
+
+class Rig:
+    """A worker and two managers. It stands in for the transport, the control plane and the Engine."""
+
+    def __init__(self, directory: Path, architecture: str = "x86_64") -> None:
+        self.stores = {name: FileBlobStore(directory / name) for name in ("m1", "m2")}
+        self.image, _ = (unpack(io.BytesIO(export()), store) for store in self.stores.values())
+        self.replicas = {name: ImageReplica(name, store, self) for name, store in self.stores.items()}
+        self.cluster = Cluster()
+        self.cluster.submit(RecordImage(image=self.image, name="app"))
+        self.cluster.run("app")
+        self.fetcher = ImageFetcher(
+            ImagePorts(FileBlobStore(directory / "w1"), self),
+            self,
+            self,
+            lambda: [(name, name) for name in self.stores],
+            lambda: NodeContext(WORKER.node_id, architecture=architecture),
+        )
+        self.present: list[Sequence[str]] = []
+        self.loads: list[list[bytes]] = []
+        self.needs_all_layers = False
+
+    async def fetch(self) -> None:
+        await self.fetcher.fetch(self.image.id, lambda _: None)
+
+    async def call(self, address: str, _method: str, body: Body, *, timeout: float) -> Body:
+        return await self.replicas[address].serve_request(WORKER, body)
+
+    async def read_state(self) -> Any:
+        return self.cluster.state
+
+    @asynccontextmanager
+    async def open_stream(self, _node: Node, _kind: str, params: Body) -> AsyncIterator[End]:
+        queues = (asyncio.Queue[Body](), asyncio.Queue[Body]())
+        agent = asyncio.create_task(self.fetcher.accept(End(*queues), params))
+        yield End(*reversed(queues))
+        await agent
+
+    async def has_image(self, _tag: str) -> bool:
+        return bool(self.loads)
+
+    async def reusable_layers(self) -> list[Sequence[str]]:
+        return self.present
+
+    async def load(self, image: Image, blobs: Sequence[Blob], read: ReadBlob) -> None:
+        if self.needs_all_layers and set(blobs) != set(image.blobs):
+            raise EngineError("content not found")
+        self.loads.append([b"".join([data async for data in read(blob)]) for blob in blobs][1:])
+
+
+@pytest.fixture
+async def rig(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
+    made = Rig(tmp_path, getattr(request, "param", "x86_64"))
+    yield made
+    for replica in made.replicas.values():
+        await replica.stop()
+
+
+async def test_concurrent_tasks_share_one_fetch(rig: Rig) -> None:
+    await asyncio.gather(rig.fetch(), rig.fetch(), rig.fetch())
+    assert rig.loads == [list(LAYERS)]
+
+
+@pytest.mark.parametrize(
+    ("needs_all", "loaded"), [(False, []), (True, list(LAYERS))], ids=["partial", "whole"]
+)
+async def test_present_layers_travel_only_if_needed(rig: Rig, needs_all: bool, loaded: list[bytes]) -> None:
+    rig.present = [parse_config(rig.stores["m1"].path(rig.image.digest).read_bytes()).rootfs.diff_ids]
+    rig.needs_all_layers = needs_all
+    await rig.fetch()
+    assert rig.loads == [loaded]
+
+
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+async def test_another_manager_serves_if_a_copy_is_corrupt(rig: Rig, manager: str) -> None:
+    rig.stores[manager].path(rig.image.layers[1].digest).write_bytes(b"something else")
+    await rig.fetch()
+    assert rig.loads == [list(LAYERS)]
+
+
+@pytest.mark.parametrize("rig", ["aarch64"], indirect=True)
+async def test_another_architecture_is_refused(rig: Rig) -> None:
+    with pytest.raises(EngineError, match="built for amd64, but this node is aarch64"):
+        await rig.fetch()
+
+
+async def test_a_node_gets_only_the_images_of_its_tasks(rig: Rig) -> None:
+    rig.cluster.push("a" * 64, "other")
+    for peer, image_id in (
+        (WORKER, "a" * 64),
+        (WORKER, ""),
+        (Peer("node-w2", "worker", "", ""), rig.image.id),
+    ):
+        with pytest.raises(PermissionDenied):
+            await rig.replicas["m1"].serve_request(peer, {"image": image_id})
+    stream = End(requests := asyncio.Queue[Body](), asyncio.Queue[Body]())
+    requests.put_nowait({"blob": rig.image.layers[0].digest})
+    with pytest.raises(PermissionDenied):
+        await image_transfer.send_blobs(stream, rig.stores["m1"], [rig.image.digest])

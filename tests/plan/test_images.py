@@ -1,0 +1,169 @@
+"""Pushed images: names, pinning, pruning, access and feature gating."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.images import LABEL, canonical_name, engine_tag, id_in_tag, pushed_id
+from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.objects import Blob, Image
+from swarmpy.model.specs import ContainerSpec
+from swarmpy.plan import images
+from swarmpy.plan.admission.admit import admit
+from swarmpy.state.changes import Put
+from tests.plan.harness import PlanHarness, make_node, spec
+
+A, B, C = "a" * 64, "b" * 64, "c" * 64
+
+
+class Cluster(PlanHarness):
+    def __init__(self, **node: Any) -> None:
+        super().__init__(make_node("w1", **{"feature_level": 1, **node}))
+
+    def submit(self, command: c.AnyCommand) -> None:
+        self.put(*admit(self.now, self.state, command, {})[0])
+        self.plan()
+
+    def push(self, image_id: str, name: str = "app") -> None:
+        image = Image(id=image_id, os="linux", architecture="amd64", layers=(Blob(f"sha256:{C}", 1),))
+        self.submit(c.RecordImage(image=image, name=name))
+
+    def run(self, image: str) -> None:
+        self.submit(c.CreateService(id="s", spec=spec("s", image=image)))
+
+    def change(self, image: str = "", rollback: str = "") -> None:
+        """Send the stored spec back, as clients do."""
+        service = self.state.services["s"]
+        raw = json.loads(service.spec)
+        raw["TaskTemplate"]["ContainerSpec"]["Image"] = image or self.container.image
+        self.submit(
+            c.UpdateService(service="s", version=service.version, spec=json.dumps(raw), rollback=rollback)
+        )
+
+    def prune(self) -> list[str]:
+        self.submit(c.PruneImages(ids=(A, B, C)))
+        return [image.id for image in self.state.images]
+
+    @property
+    def container(self) -> ContainerSpec:
+        return self.state.services["s"].view.task_template.container
+
+
+@pytest.mark.parametrize(
+    ("reference", "name"),
+    [
+        ("app", "app:latest"),
+        ("docker.io/library/app:1", "app:1"),
+        ("index.docker.io/team/app", "team/app:latest"),
+        ("library/team/app", "library/team/app:latest"),
+        ("host:5000/library/app", "host:5000/library/app:latest"),
+    ],
+)
+def test_names_are_canonical(reference: str, name: str) -> None:
+    assert canonical_name(reference) == name
+
+
+def test_only_engine_tags_hold_an_id() -> None:
+    assert [id_in_tag(tag) for tag in (engine_tag(A), engine_tag("latest"), f"app:{A}")] == [A, "", ""]
+
+
+@pytest.mark.parametrize("name", ["", "App", f"app@sha256:{A}", f"sha256:{A}", A, engine_tag(A), "a b"])
+def test_a_push_needs_a_name(name: str) -> None:
+    with pytest.raises(InvalidArgument, match="docker tag"):
+        Cluster().push(A, name)
+
+
+def test_a_name_moves_to_the_latest_push() -> None:
+    cluster = Cluster()
+    for image_id, name in ((A, "app"), (A, "app:1"), (B, "docker.io/library/app")):
+        cluster.push(image_id, name)
+    assert [image.tags for image in cluster.state.images] == [("app:1",), ("app:latest",)]
+    cluster.submit(c.UntagImage(name="app"))
+    assert images.find(cluster.state, "app") is None
+    with pytest.raises(NotFound):
+        cluster.submit(c.UntagImage(name="app"))
+
+
+def test_a_service_is_pinned_until_its_image_is_named_again() -> None:
+    cluster = Cluster()
+    cluster.push(A)
+    cluster.run("app")
+    assert (cluster.container.image, pushed_id(cluster.container)) == (f"app:latest@sha256:{A}", A)
+    cluster.push(B)
+    cluster.change()
+    assert pushed_id(cluster.container) == A
+    cluster.change("app")
+    assert pushed_id(cluster.container) == B
+    cluster.change(rollback="previous")
+    assert pushed_id(cluster.container) == A
+
+
+@pytest.mark.parametrize("image", ["app:latest", f"app:latest@sha256:{C}"])
+def test_a_push_leaves_a_registry_service_alone(image: str) -> None:
+    cluster = Cluster()
+    cluster.run(image)
+    before = cluster.state.services["s"].spec
+    cluster.push(A)
+    cluster.change()
+    assert cluster.state.services["s"].spec == before
+
+
+def test_the_label_goes_with_the_pushed_image() -> None:
+    cluster = Cluster()
+    cluster.push(A)
+    cluster.run("app")
+    copied = cluster.state.services["s"].spec
+    cluster.change(f"other:1@sha256:{C}")
+    assert LABEL not in cluster.container.labels
+    with pytest.raises(InvalidArgument, match="was pruned or pushed to another cluster"):
+        Cluster().submit(c.CreateService(id="s", spec=copied))
+
+
+def test_prune_keeps_specs_rollbacks_and_unfinished_tasks() -> None:
+    cluster = Cluster()
+    cluster.push(A)
+    cluster.run("app")
+    (task,) = cluster.state.tasks
+    for image_id in (B, C):
+        cluster.push(image_id)
+        cluster.change("app")
+    assert {key: uses[0].reason for key, uses in images.uses(cluster.state).items()} == {
+        A: "task",
+        B: "rollback",
+        C: "spec",
+    }
+    assert cluster.prune() == [A, B, C]
+    assert [images.may_fetch(cluster.state, node, A) for node in ("node-w1", "node-w2")] == [True, False]
+    cluster.put(Put(replace(task, status=replace(task.status, state=TaskState.SHUTDOWN))))
+    assert not images.may_fetch(cluster.state, "node-w1", A)
+    assert cluster.prune() == [B, C]
+
+
+@pytest.mark.parametrize(
+    ("node", "reason"),
+    [({"feature_level": 0}, "swarmpy too old"), ({"architecture": "aarch64"}, "unsupported platform")],
+)
+def test_tasks_stay_off_nodes_that_cannot_run_the_image(node: dict[str, Any], reason: str) -> None:
+    cluster = Cluster(**node)
+    cluster.push(A)
+    cluster.run("app")
+    (task,) = cluster.state.tasks
+    assert (task.node_id, reason in task.status.err) == ("", True)
+
+
+def test_an_old_manager_prevents_a_push() -> None:
+    with pytest.raises(FailedPrecondition, match="pushed images need swarmpy 0"):
+        Cluster(feature_level=0, role=Role.MANAGER).push(A)
+
+
+@pytest.mark.parametrize(
+    ("present", "count"), [([], 0), (["xbc"], 0), (["a", "abx"], 2), (["abcd"], 3), (["", "ac"], 1)]
+)
+def test_only_a_common_prefix_of_layers_is_reused(present: list[str], count: int) -> None:
+    assert images.shared_layers("abc", present) == count
