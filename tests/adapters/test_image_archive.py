@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import gzip
 import hashlib
 import io
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.adapters.images import overlay2
 from swarmpy.adapters.images import store as stores
 from swarmpy.adapters.images.archive import pack, unpack
 from swarmpy.adapters.images.store import FileBlobStore
@@ -103,3 +105,54 @@ async def test_a_sweep_waits_for_holds(tmp_path: Path) -> None:
     (tmp_path / "tmp" / "left-by-a-crash").write_text("")
     await store.sweep([image.digest])
     assert files_in(tmp_path) == [store.path(image.digest)]
+
+
+async def test_layers_that_the_store_has_are_not_written_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = FileBlobStore(tmp_path)
+    image = unpack(io.BytesIO(export()), store)
+    packed = b"".join([data async for data in pack(image, image.blobs[:3], partial(read_blob, store))])
+    sizes: list[int] = []
+    monkeypatch.setattr("swarmpy.adapters.images.archive.MAX_CONFIG_BYTES", 10_000)
+    monkeypatch.setattr(store, "check_space", sizes.append)
+    assert unpack(io.BytesIO(packed), store) == image
+    assert max(sizes) < len(LAYERS[0])
+
+
+TAR_SPLIT = b"\n".join(
+    json.dumps(entry).encode()
+    for entry in (
+        {"type": 2, "payload": base64.b64encode(b"<").decode()},
+        {"type": 1, "name": "directory/", "payload": None},
+        {"type": 1, "name_raw": base64.b64encode(b"./\xff").decode(), "size": 7, "payload": "AAAA"},
+        {"type": 2, "payload": base64.b64encode(b">").decode()},
+    )
+)
+
+
+def write_overlay2(root: Path, index: bytes = TAR_SPLIT, content: bytes = b"content") -> str:
+    """Write an Engine's files for an image with one layer, and return its ID."""
+    layer = hashlib.sha256(b"<content>").hexdigest()
+    config = json.dumps({"rootfs": {"diff_ids": [f"sha256:{layer}"]}}).encode()
+    image_id = hashlib.sha256(config).hexdigest()
+    for name, data in {
+        f"image/overlay2/imagedb/content/sha256/{image_id}": config,
+        f"image/overlay2/layerdb/sha256/{layer}/cache-id": b"cache",
+        f"image/overlay2/layerdb/sha256/{layer}/tar-split.json.gz": gzip.compress(index),
+        "overlay2/cache/diff/\udcff": content,
+    }.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(data)
+    return image_id
+
+
+@pytest.mark.parametrize("content", [b"content", b"changed", b"longer content"])
+def test_a_layer_is_reassembled_only_if_it_is_intact(tmp_path: Path, content: bytes) -> None:
+    store = FileBlobStore(tmp_path / "store")
+    image = overlay2.export(tmp_path, write_overlay2(tmp_path, content=content), store, lambda _: None)
+    if content == b"content":
+        assert store.digests() == {blob.digest for blob in image.blobs}
+        assert store.path(image.layers[0].digest).read_bytes() == b"<content>"
+    else:
+        assert (image, files_in(tmp_path / "store")) == (None, [])

@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
+from tests.cli.ssh.server import Ssh
 from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = pytest.mark.lab
@@ -103,6 +105,7 @@ def test_push_update_rollback_and_prune(images: Cluster, tmp_path: Path) -> None
     images.swarmpy("service", "update", "--image", APP, "app")
     assert read_file(images, "app", "w1") == "2"
     assert f"image={second[7:]} layers=4 reused=3" in log(images, "w1")
+    assert "cannot read image layers directly" not in log(images, "m1")
 
     third = build(images, tmp_path, "3")
     images.swarmpy("image", "push", APP)
@@ -254,3 +257,34 @@ def test_stack_deploy_builds_and_pushes(images: Cluster, tmp_path: Path) -> None
     (app / "Dockerfile").write_text(DOCKERFILE)
     deploy("--build", "-q")
     assert read_file(images, "s_Web", "w1", "/src/version") == "2"
+
+
+@pytest.mark.docker_cli
+@pytest.mark.ssh
+@pytest.mark.full
+def test_a_build_over_ssh_runs_on_that_manager(
+    images: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ssh = Ssh(tmp_path / "ssh")
+    ssh.add_host("m2", enter=labs.node_command(images.lab, images.lab.node("m2"), []), setup="")
+    monkeypatch.setenv("PATH", ssh.path)
+    (app := tmp_path / "app").mkdir()
+    (app / "data").write_bytes(os.urandom(3 << 20))
+    (app / "Dockerfile").write_text("FROM sleeper\nCOPY data /\n")
+    (app / "compose.yaml").write_text("services: {a: {build: ., deploy: {update_config: {monitor: 1ms}}}}")
+    images.swarmpy(
+        "-H",
+        "ssh://root@m2",
+        "stack",
+        "deploy",
+        "--build",
+        "-c",
+        str(app / "compose.yaml"),
+        "far",
+        seconds=90,
+    )
+    assert len(images.tasks("far_a")) == 1
+    assert [bool(images.engine("images", "-q", "far-a", node=node).stdout) for node in ("m1", "m2")] == [
+        False,
+        True,
+    ]

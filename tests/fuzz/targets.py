@@ -23,6 +23,7 @@ import msgpack
 import msgspec
 from hypothesis import strategies as st
 
+from swarmpy.adapters.images import overlay2
 from swarmpy.adapters.images.archive import unpack
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.nftables import conflicts
@@ -68,7 +69,7 @@ from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.snapshot import ClusterState
-from tests.adapters.test_image_archive import export
+from tests.adapters.test_image_archive import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (
     BODIES,
     JSON_BYTES,
@@ -151,6 +152,15 @@ def image_archives(edits: list[tuple[int, bytes]]) -> None:
             blobs = ()
         stored = {f"sha256:{path.name}" for path in Path(directory).rglob("*") if path.is_file()}
         assert stored == {blob.digest for blob in blobs}
+
+
+@target(corrupted(TAR_SPLIT))
+def image_layer_indexes(index: bytes) -> None:
+    """A layer is read from the Engine's directory exactly, or not at all."""
+    with tempfile.TemporaryDirectory() as directory:
+        root, store = Path(directory), FileBlobStore(Path(directory, "store"))
+        if image := overlay2.export(root, write_overlay2(root, index), store, lambda _: None):
+            assert store.path(image.layers[0].digest).read_bytes() == b"<content>"
 
 
 # ---- RPC transport

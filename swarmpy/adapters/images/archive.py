@@ -66,14 +66,21 @@ def unpack(archive: IO[bytes], store: FileBlobStore) -> Image:
 def _stage_members(archive: IO[bytes], store: FileBlobStore, directory: Path) -> dict[str, Blob]:
     members: dict[str, Blob] = {}
     links: dict[str, str] = {}
+    stored = store.digests()
     with tarfile.open(fileobj=archive, mode="r|", bufsize=BLOCK_BYTES) as tar:
         for member in tar:
             name = posixpath.normpath(member.name)
             if member.issym():  # the legacy layout stores a repeated layer once
                 links[name] = posixpath.normpath(posixpath.join(posixpath.dirname(name), member.linkname))
             elif member.isreg() and (content := tar.extractfile(member)):
-                store.check_space(member.size)
-                members[name] = _stage(content, directory)
+                digest = f"sha256:{name.removeprefix('blobs/sha256/')}"
+                if (
+                    member.size > MAX_CONFIG_BYTES and digest in stored
+                ):  # a layer that need not be written again
+                    members[name] = Blob(digest, member.size, _compression(content.read(4)))
+                else:
+                    store.check_space(member.size)
+                    members[name] = _stage(content, directory)
     return members | {name: members[target] for name, target in links.items() if target in members}
 
 
@@ -88,7 +95,11 @@ def _stage(content: IO[bytes], directory: Path) -> Blob:
         size = file.tell()
     digest = f"sha256:{checksum.hexdigest()}"
     (directory / "member").rename(directory / digest)
-    return Blob(digest, size, next((name for key, name in _COMPRESSIONS.items() if head.startswith(key)), ""))
+    return Blob(digest, size, _compression(head))
+
+
+def _compression(head: bytes) -> str:
+    return next((name for magic, name in _COMPRESSIONS.items() if head.startswith(magic)), "")
 
 
 def _read_small(directory: Path, blob: Blob) -> bytes:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import IO, Any, cast
+from pathlib import Path
+from typing import IO, Any, TypeVar, cast
 from urllib.parse import quote
 
 import aiohttp
@@ -22,8 +24,21 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError
 from swarmpy.ports.images import LocalImage, ReadBlob
 
+T = TypeVar("T")
+
 MAX_INSPECTED = 100
 """The number of images, newest first, that are searched for reusable layers."""
+
+
+async def _in_thread(work: Callable[[], T], interrupt: Callable[[], None]) -> T:
+    """Run `work` in a thread. If cancelled, interrupt it and wait: it must not outlive the caller's hold."""
+    thread = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        await asyncio.wait({thread})
+    finally:
+        interrupt()
+        await asyncio.gather(thread, return_exceptions=True)
+    return thread.result()
 
 
 class _BlockingReader(io.RawIOBase):
@@ -63,17 +78,35 @@ class DockerImages:
 
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store."""
+        info = await self._client.request("GET", "/info")
+        if info.get("Driver") == "overlay2" and local.image_id:
+            image = await self._export_new_layers(Path(info["DockerRootDir"]), local.image_id, progress)
+            if image is not None:
+                return image
+        return await self._export_archive(local, progress)
+
+    async def _export_new_layers(
+        self, root: Path, image_id: str, progress: Callable[[int], None]
+    ) -> Image | None:
+        from swarmpy.adapters.images import overlay2
+
+        loop, total, cancelled = asyncio.get_running_loop(), 0, threading.Event()
+
+        def count(size: int) -> None:
+            nonlocal total
+            if cancelled.is_set():
+                raise Unavailable("the export was cancelled")
+            total += size
+            loop.call_soon_threadsafe(progress, total)
+
+        return await _in_thread(lambda: overlay2.export(root, image_id, self._store, count), cancelled.set)
+
+    async def _export_archive(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         from swarmpy.adapters.images.archive import unpack
 
         async with self._client.stream("GET", f"/images/{local.engine_id}/get") as response:
             reader = cast("IO[bytes]", _BlockingReader(response.content, progress))
-            thread = asyncio.ensure_future(asyncio.to_thread(unpack, reader, self._store))
-            try:
-                await asyncio.wait({thread})
-            finally:
-                response.close()  # ends the thread, which must not outlive the caller's hold
-                await asyncio.gather(thread, return_exceptions=True)
-        return thread.result()
+            return await _in_thread(lambda: unpack(reader, self._store), response.close)
 
     async def tag(self, local: LocalImage, image_id: str) -> None:
         """Mark a local image as the pushed image `image_id`."""
