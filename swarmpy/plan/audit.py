@@ -29,6 +29,7 @@ ROUTINE_COMMANDS = (
     c.ObserveHostAlive,
     c.DaemonStopping,
     c.RenewCertificate,
+    c.ConfirmRotation,
     c.SetRole,
     c.LeaveCluster,
     c.AttachContainer,
@@ -61,7 +62,9 @@ _CLUSTER_BOOKKEEPING = frozenset(
         "feature_level",
     }
 )
-_CLUSTER_FIELDS_WITH_LINES = frozenset({"spec", "worker_token", "manager_token"})
+_CLUSTER_FIELDS_WITH_LINES = frozenset(
+    {"spec", "worker_token", "manager_token", "root_rotation", "root_cert", "root_key"}
+)
 
 Fields = dict[str, object]
 
@@ -214,6 +217,11 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
     if old is None:
         yield AuditEntry("cluster created", {"id": new.id})
         return
+    was, rotation = old.root_rotation, new.root_rotation
+    if rotation is not None and (was is None or was.new_cert != rotation.new_cert):
+        yield AuditEntry("CA rotation started", {"id": new.id})
+    elif rotation is None and was is not None:
+        yield AuditEntry("CA rotation completed", {"id": new.id})
     differing = [name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)]
     for role in ("worker", "manager"):
         if f"{role}_token" in differing:

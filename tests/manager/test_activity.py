@@ -16,8 +16,9 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, Ambiguous
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Image, NodeDescription, TaskStatus
+from swarmpy.model.objects import Image, NodeDescription, RootRotation, TaskStatus
 from swarmpy.plan.audit import describe_command
+from swarmpy.plan.ca_rotation import step_id
 from swarmpy.ports import AmbiguousError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
@@ -184,6 +185,22 @@ async def test_secrets_networks_and_cluster_settings(leader: Leader) -> None:
     assert rotated == "join token rotated: role=worker"
     assert re.fullmatch(r"cluster updated: changed=\S*Orchestration.TaskHistoryRetentionLimit\S*", updated)
     assert await leader.do(c.AddPools(pools=("172.30.0.0/16",))) == ["cluster updated: changed=address_pools"]
+
+
+async def test_a_ca_rotation_has_no_line_for_each_confirmation(leader: Leader) -> None:
+    rotation = RootRotation(old_cert="old", new_cert="new", worker_token="w", manager_token="m")
+    cluster = leader.store.state.cluster
+    lines = await leader.do(
+        c.UpdateCluster(version=cluster.version, spec=cluster.spec, root_rotation=rotation)
+    )
+    assert lines[0] == "CA rotation started: id=c"
+    lines = []
+    while rotation := leader.store.state.cluster.root_rotation:
+        lines += await leader.do(c.ConfirmRotation(node="m1", step=step_id(rotation)))
+    assert [line.partition(":")[0] for line in lines] == [
+        *["join token rotated"] * 2,
+        "CA rotation completed",
+    ]
 
 
 async def test_images(leader: Leader) -> None:
