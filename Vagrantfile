@@ -34,4 +34,13 @@ Vagrant.configure("2") do |config|
       machine.vm.provision "cluster", type: "swarmpy_cluster", lab: lab
     end
   end
+
+  # Machines with neither Docker nor swarmpy, for `swarmpy node add`.
+  lab.bare_machines.each do |bare|
+    config.vm.define bare.name do |machine|
+      machine.vm.network "private_network", ip: bare.address
+      machine.vm.synced_folder ".", "/vagrant", disabled: true
+      machine.vm.provision "hostname", type: "shell", path: "vagrant/install.sh", args: [bare.name]
+    end
+  end
 end

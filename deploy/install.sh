@@ -162,12 +162,24 @@ stage_source() {
         return
     fi
     if [ "$kind" = git ]; then clone; fi
-    tar -C "$source" --exclude=__pycache__ -cf - "${SOURCE_FILES[@]}" | tar -C "$work/source" --no-same-owner --no-same-permissions -xf -
+    tar -C "$source" --dereference --hard-dereference --exclude=__pycache__ -cf - "${SOURCE_FILES[@]}" |
+        tar -C "$work/source" --no-same-owner --no-same-permissions -xf -
 }
 
 source_digest() {
     { "$python" -I -c 'import sys; print(sys.executable, sys.version_info[:2])' &&
         (cd "$work/source" && find . -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum); } | sha256sum | cut -c 1-12
+}
+
+# Prints the source's lock file. Wheels of 0.1.0 have none.
+lock_file() {
+    if [ "$kind" = wheel ]; then
+        "$python" -I -c 'import sys, zipfile
+lock = zipfile.Path(sys.argv[1], "swarmpy/host/requirements.lock")
+print(lock.read_text() if lock.exists() else "")' "$work"/source/*.whl
+    else
+        cat "$work/source/requirements.lock"
+    fi
 }
 
 # Each version gets a virtual environment of its own, so the running daemon's files are never replaced.
@@ -177,15 +189,14 @@ build_release() {
         say "This version is in $release already"
         return
     fi
-    if [ "$kind" != wheel ]; then
-        grep -oE '^[a-z0-9._-]+==[^ ]+' "$work/source/requirements.lock" >"$work/constraints"
-        requirements=(--constraint "$work/constraints" "$work/source")
-    fi
+    [ "$kind" = wheel ] || requirements=("$work/source")
+    lock_file | sed -nE 's/^([a-z0-9._-]+==[^ ]+).*/\1/p' >"$work/constraints" || fail "cannot read $source."
     say "Installing swarmpy in $release"
     rm -rf "$release"
     if ! "$python" -m venv "$release" ||
         ! "$release/bin/python" -m pip install --use-pep517 --no-cache-dir --no-input --disable-pip-version-check \
-            --progress-bar off "${requirements[@]}" | sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'; then
+            --progress-bar off --constraint "$work/constraints" "${requirements[@]}" |
+            sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'; then
         rm -rf "$release"
         fail "pip could not install swarmpy; its message is above. A daemon that was running still is."
     fi

@@ -135,6 +135,7 @@ missing_for_test() {
     has promtool || printf '%s\n' prometheus promtool # one package in Debian 12, two in later releases
     has ssh || echo openssh-client
     has sshd || echo openssh-server
+    has sudo || echo sudo
     has vagrant || printf '%s\n' vagrant vagrant-libvirt
 }
 

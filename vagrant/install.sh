@@ -2,8 +2,9 @@
 # Provisions a machine of the Vagrant lab: hostname, swarmpy, and the sample service's image. Safe to repeat.
 #
 #   install.sh HOSTNAME BALANCER
+#   install.sh HOSTNAME              a bare machine: only the hostname
 set -euo pipefail
-name=$1 balancer=$2
+name=$1 balancer=${2:-}
 user=${SUDO_USER:-vagrant}
 IMAGE=localhost/whoami:1
 
@@ -13,6 +14,7 @@ if [ "$(hostname)" != "$name" ]; then
     echo "$name" >/etc/hostname
     hostname "$name"
 fi
+[ -n "$balancer" ] || exit 0
 
 [ -e /etc/default/swarmpy ] || echo "SWARMPY_OPTS=\"--balancer $balancer\"" >/etc/default/swarmpy
 bash /vagrant/deploy/install.sh

@@ -4,7 +4,7 @@ module SwarmpyLab
   Node = Struct.new(:name, :role, :address)
 
   class Settings
-    attr_reader :box, :memory, :cpus, :balancer, :heartbeat, :nodes
+    attr_reader :box, :memory, :cpus, :balancer, :heartbeat, :nodes, :bare_machines
 
     def initialize(env)
       @env = env
@@ -21,6 +21,7 @@ module SwarmpyLab
       workers = 1..number("SWARMPY_WORKERS", 2, 0..50)
       @nodes = managers.map { |n| Node.new("m#{n}", "manager", "#{prefix}.#{10 + n}") } +
                workers.map { |n| Node.new("w#{n}", "worker", "#{prefix}.#{20 + n}") }
+      @bare_machines = (1..number("SWARMPY_BARE", 0, 0..9)).map { |n| Node.new("b#{n}", nil, "#{prefix}.#{100 + n}") }
     end
 
     def managers

@@ -21,6 +21,8 @@ DAEMON_JSON = Path("/etc/docker/daemon.json")
 RECORD = Path("/etc/swarmpy/install.json")
 FILES = (UNIT, MODULES, DAEMON_JSON, RECORD)
 STATE_DIR = Path("/var/lib/swarmpy")
+DOCKER_SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
+"""Exists while the Engine is part of a Docker swarm."""
 CONTEXT = "swarmpy"
 API = "unix:///run/swarmpy/swarmpy.sock"
 

@@ -50,6 +50,8 @@ from swarmpy.cli.commands.volume.transfer import split_frames
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
+from swarmpy.cli.ssh import address as ssh_address
+from swarmpy.cli.ssh import multiplexer
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
@@ -755,6 +757,23 @@ def compose_interpolation(text: str) -> None:
         interpolation.interpolate(text, "f:1", context)
     except ComposeError as error:
         assert str(error).isprintable()
+
+
+@target(_joined("a", "u@", "-", ":22", ":", "[::1]", "/", "/run/a.sock", "%", "$", " ", "\n"))
+def ssh_addresses(text: str) -> None:
+    with suppress(CommandError):
+        address = ssh_address.parse_address(f"ssh://{text}")
+        for word in filter(None, (address.host, address.user, address.socket)):
+            assert shlex.quote(word) == word
+            assert not word.startswith("-")
+        assert ssh_address.parse_address(str(address)) == address
+
+
+@target(st.lists(st.binary(max_size=9) | st.just(b"\5\0\0\0\1\0\0\0\2"), max_size=6).map(b"".join))
+def ssh_relay_frames(data: bytes) -> None:
+    with suppress(multiplexer.ProtocolError):
+        frames = list(multiplexer.read_frames(io.BytesIO(data)))
+        assert sum(9 + len(payload) for _, _, payload in frames) <= len(data)
 
 
 @target(_joined("A", "=", "export ", "\n", '"', "'", "\\", " #", "$A", "${", " "))

@@ -51,6 +51,15 @@ def test_the_vagrantfile_is_valid_and_has_five_machines(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.vagrant
+def test_bare_machines_are_defined_on_request(tmp_path: Path) -> None:
+    assert vagrant(tmp_path, "validate", SWARMPY_BARE="2").returncode == 0
+    status = vagrant(tmp_path, "status", "--machine-readable", SWARMPY_BARE="2")
+    rows = [line.split(",") for line in status.stdout.splitlines()]
+    assert [row[1] for row in rows if row[2:3] == ["state"]][-3:] == ["w2", "b1", "b2"]
+
+
+@pytest.mark.slow
+@pytest.mark.vagrant
 @pytest.mark.parametrize(
     ("name", "value"), [("MANAGERS", "0"), ("MEMORY", "2G"), ("SUBNET", "192.168.300.0/24")]
 )
@@ -119,6 +128,8 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
     [wheel] = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         assert "swarmpy/host/swarmpy.service" in archive.namelist()
+        assert archive.read("swarmpy/host/install.sh") == INSTALL.read_bytes()
+        assert archive.read("swarmpy/host/requirements.lock") == (ROOT / "requirements.lock").read_bytes()
     tools = ("pytest", "pytest-asyncio", "pytest-timeout", "pytest-xdist", "hypothesis")
     pins = [
         line.split()[0]

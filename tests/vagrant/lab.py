@@ -7,13 +7,17 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.cli.ssh.server import write_script
 from tests.vagrant.box import ROOT
 
 ADDRESSES = {"m1": "192.168.56.11", "w1": "192.168.56.21", "w2": "192.168.56.22"}
+BARE, BARE_ADDRESS = "b1", "192.168.56.101"
+"""The VM that `swarmpy node add` sets up."""
 OLD_KERNEL = "w1"
 """The VM that boots Debian 11's kernel."""
 NAT_GATEWAY = "10.0.2.1"
@@ -28,6 +32,8 @@ Vagrant.configure("2") do |config|
   config.ssh.connect_timeout = 120
   config.vm.graceful_halt_timeout = 300
   {machines}.each do |name, suffix|
+    next if name == "{bare}" && !ENV["SWARMPY_BARE"]
+
     config.vm.define name do |machine|
       machine.vm.provider "libvirt" do |libvirt|
         libvirt.driver = "{driver}"
@@ -66,25 +72,30 @@ class VagrantLab:
         }
         shutil.copytree(ROOT, self.tree, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
         home.mkdir()
-        machines = json.dumps([[name, "-5.10" if name == OLD_KERNEL else ""] for name in ADDRESSES])
+        machines = json.dumps([[name, "-5.10" if name == OLD_KERNEL else ""] for name in (*ADDRESSES, BARE)])
         (home / "Vagrantfile").write_text(
-            USER_VAGRANTFILE.format(machines=machines, driver=driver, box=box, arguments=KERNEL_ARGUMENTS)
+            USER_VAGRANTFILE.format(
+                machines=machines, bare=BARE, driver=driver, box=box, arguments=KERNEL_ARGUMENTS
+            )
         )
         self.vagrant("box", "add", "--name", "swarmpy-test", str(box / "debian.box"))
 
     def vagrant(self, *words: str) -> str:
         """Run vagrant, streaming and returning its output. Asserts that it succeeds."""
-        print(f"\n$ vagrant {shlex.join(words)}", flush=True)
+        return self._stream(["vagrant", *words], self.tree, {})
+
+    def _stream(self, command: list[str], directory: Path, environment: dict[str, str]) -> str:
+        print(f"\n$ {shlex.join(command)}", flush=True)
         lines = []
         with subprocess.Popen(
-            ["vagrant", *words], cwd=self.tree, env=self._environment, text=True, errors="replace",
+            command, cwd=directory, env=self._environment | environment, text=True, errors="replace",
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         ) as process:  # fmt: skip
             for line in process.stdout:
                 if line.strip() and "Progress: " not in line:
                     lines.append(line)
                     print(f"[{time.monotonic() - self._started:5.0f} s] {line}", end="", flush=True)
-        assert process.returncode == 0, f"vagrant {words[0]} exited with {process.returncode}"
+        assert process.returncode == 0, f"{shlex.join(command)} exited with {process.returncode}"
         return "".join(lines)
 
     def up(self, *words: str) -> str:
@@ -102,6 +113,17 @@ class VagrantLab:
         )
         self._ssh_config.write_text(shown.stdout)
         return output
+
+    def up_bare_machine(self) -> None:
+        self._environment["SWARMPY_BARE"] = "1"
+        self.up("up", "--provider=libvirt", "--no-destroy-on-error", BARE)
+
+    def swarmpy(self, *words: str) -> str:
+        """Run the host's swarmpy against m1 over ssh, streaming and returning its output."""
+        wrapper = self._ssh_config.with_name("bin") / "ssh"
+        write_script(wrapper, f'exec {shutil.which("ssh")} -F {self._ssh_config} "$@"')
+        path = {"PATH": f"{wrapper.parent}:{os.environ['PATH']}"}
+        return self._stream([sys.executable, "-m", "swarmpy", "-H", "ssh://m1", *words], ROOT, path)
 
     def ssh(self, machine: str, command: str, *, check: bool = True) -> str:
         """Run a shell command as user vagrant and return its stdout. Plain ssh is seconds faster than

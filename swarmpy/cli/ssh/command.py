@@ -90,7 +90,7 @@ def swarmpy_failure(address: SshAddress, status: int) -> CommandError:
     if status == EXIT_NOT_FOUND:
         return CommandError(
             f"logged in to {address.host}, but swarmpy is not installed there, or is not in the PATH of ssh "
-            "commands. Install it with deploy/install.sh, or name a machine of the cluster."
+            "commands. Name a machine of the cluster, or add this one with `swarmpy node add`."
         )
     return CommandError(
         f"logged in to {address.host}, but swarmpy did not answer there (exit status {status}). Access over "

@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-SWARMPY = f'exec {shlex.quote(sys.executable)} -m swarmpy "$@"'
-_PRIVATE_RUN = "mount -t tmpfs tmpfs /run"
+SWARMPY = f'PYTHONPATH={shlex.quote(str(ROOT))} exec {shlex.quote(sys.executable)} -m swarmpy "$@"'
+PRIVATE_RUN = "mount -t tmpfs -o mode=755 tmpfs /run"
 
 
 def write_script(path: Path, text: str) -> None:
@@ -45,7 +45,7 @@ class Ssh:
         self.path = f"{folder}/bin:{os.environ['PATH']}"
         """A PATH on which ssh reads this configuration instead of the user's."""
 
-    def add_host(self, name: str, *, enter: Sequence[str] = (), setup: str = _PRIVATE_RUN) -> Path:
+    def add_host(self, name: str, *, enter: Sequence[str] = (), setup: str = PRIVATE_RUN) -> Path:
         """Add a host and return its directory, whose `bin` is first on its PATH.
 
         `enter` is a command prefix that enters a lab node. `setup` runs in the server's mount namespace.
@@ -53,19 +53,20 @@ class Ssh:
         host = self.folder / name
         write_script(host / "bin/swarmpy", SWARMPY)
         (host / "passwd").write_text(
-            f"root:*:0:0::{host}:/bin/sh\nsshd:*:100:65534::/run/sshd:/bin/false\ndev:*:1000:1000::/:/bin/sh\n"
+            f"root:*:0:0::{host}:/bin/sh\nsshd:*:100:65534::/run/sshd:/bin/false\ndev:x:1000:1000::/:/bin/sh\n"
         )
         (host / "shadow").write_text("root:*:::::::\ndev:*:::::::\n")
         (host / "group").write_text("root:x:0:\ndocker:x:999:\ndev:x:1000:\n")
         (host / "sshd_config").write_text(
-            f"HostKey {self.folder}/host_key\nAuthorizedKeysFile {self.folder}/user_key.pub\nStrictModes no\n"
+            f"HostKey {self.folder}/host_key\nAuthorizedKeysFile /run/authorized_keys\nStrictModes no\n"
             "UsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitUserRC no\n"
             "DisableForwarding yes\nMaxSessions 1\n"
-            f"SetEnv PATH={host}/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH={ROOT}\n"
+            f"SetEnv PATH={host}/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
         )
         write_script(
             host / "sshd",
-            f"set -e\n{setup}\nmkdir -p /run/sshd\nmount --bind {host}/shadow /etc/shadow\n"
+            f"set -e\n{setup}\nmkdir -p /run/sshd\ninstall -m 644 {self.folder}/user_key.pub /run/authorized_keys\n"
+            f"mount --bind {host}/shadow /etc/shadow\n"
             f"mount --bind {host}/passwd /etc/passwd\nmount --bind {host}/group /etc/group\n"
             f"exec {shutil.which('sshd')} -i -f {host}/sshd_config -E {host}/log",
         )

@@ -161,7 +161,7 @@ def test_a_missing_or_different_swarmpy_is_named(
     ssh: Ssh, swarmpy: Run, remote: str | None, message: str
 ) -> None:
     program = ssh.folder / "manager/bin/swarmpy"
-    write_script(program, remote) if remote else program.unlink()
+    write_script(program, remote or "exec not-installed")
     done = swarmpy("-H", "ssh://manager", "node", "ls")
     assert (done.code, message in done.err) == (1, True), done.err
 

@@ -204,6 +204,17 @@ def update(parsed: ParsedArgs) -> int:
     return 0
 
 
+def add_labels(client: Client, node_id: str, labels: dict[str, str]) -> None:
+    """Add or replace labels of a node."""
+
+    def labelled() -> Any:
+        node = client.get(f"/nodes/{path_segment(node_id)}")
+        node["Spec"]["Labels"] = (node["Spec"].get("Labels") or {}) | labels
+        return node
+
+    _update_node(client, labelled)
+
+
 def _with_role(client: Client, node_id: str, role: str) -> Any:
     node = client.get(f"/nodes/{node_id}")
     node["Spec"]["Role"] = role

@@ -32,6 +32,36 @@ GROUP = CommandGroup(
             flags=(FILTERS, FORMAT, QUIET_IDS),
         ),
         Command(
+            "add",
+            "Install swarmpy on machines over ssh and join them to the swarm",
+            "swarmpy.cli.commands.node.add:add",
+            args="ssh://[USER@]HOST[:PORT] [ssh://...]",
+            count=(1, -1),
+            flags=(
+                Flag("advertise-addr", STRING, 'Advertised address (format: "<ip|interface>[:port]")'),
+                Flag(
+                    "availability",
+                    choice("active", "pause", "drain"),
+                    'Availability of the node ("active", "pause", "drain")',
+                    default="active",
+                ),
+                Flag("data-path-addr", STRING, 'Address for data path traffic (format: "<ip|interface>")'),
+                Flag("label", LABELS, "Node label (key=value)"),
+                Flag(
+                    "listen-addr",
+                    STRING,
+                    'Listen address (format: "<ip|interface>[:port]")',
+                    default="0.0.0.0:2377",
+                ),
+                Flag(
+                    "role",
+                    choice("worker", "manager"),
+                    'Role of the node ("worker", "manager")',
+                    default="worker",
+                ),
+            ),
+        ),
+        Command(
             "inspect",
             "Display detailed information on one or more nodes",
             "swarmpy.cli.commands.node.handlers:inspect",

@@ -14,6 +14,7 @@ from swarmpy.host.versions import kernel_problem
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
+MAX_TOKEN_LENGTH = 1024
 LEAVE_TIMEOUT = 300.0
 """Seconds. A leaving node first gives its tasks a minute to stop, then cleans up."""
 
@@ -111,6 +112,25 @@ def _print_join_command(client: Client, node: str, role: str) -> None:
         )
 
 
+def _join_token(parsed: ParsedArgs) -> str:
+    """Return the value of --token, or the first line of --token-file."""
+    if not parsed.has("token-file"):
+        return parsed.get_str("token")
+    if parsed.has("token"):
+        raise CommandError("--token and --token-file cannot be used together")
+    path = parsed.get_str("token-file")
+    try:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+            token = file.readline(MAX_TOKEN_LENGTH).decode(errors="replace").strip()
+    except OSError as error:
+        raise CommandError(f'cannot read --token-file "{path}": {error.strerror}') from None
+    if not token:
+        raise CommandError(
+            f'--token-file "{path}" holds no token; get one with `swarmpy join-token -q worker`'
+        )
+    return token
+
+
 def join(parsed: ParsedArgs) -> int:
     """Join a cluster."""
     body = {
@@ -118,7 +138,7 @@ def join(parsed: ParsedArgs) -> int:
         "AdvertiseAddr": parsed.get_str("advertise-addr"),
         "DataPathAddr": parsed.get_str("data-path-addr"),
         "RemoteAddrs": [parsed.args[0]],
-        "JoinToken": parsed.get_str("token"),
+        "JoinToken": _join_token(parsed),
         "Availability": _availability(parsed),
     }
     client = connect_or_start_daemon(parsed)

@@ -110,7 +110,16 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.swarm.handlers:join",
             args="HOST:PORT",
             count=(1, 1),
-            flags=(*ADDRESS_FLAGS, AVAILABILITY, Flag("token", STRING, "Token for entry into the swarm")),
+            flags=(
+                *ADDRESS_FLAGS,
+                AVAILABILITY,
+                Flag("token", STRING, "Token for entry into the swarm"),
+                Flag(
+                    "token-file",
+                    STRING,
+                    'Read the token from a file, or from stdin with "-" (swarmpy extension)',
+                ),
+            ),
         ),
         Command(
             "join-token",

@@ -18,11 +18,10 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, installation, probe
 from swarmpy.host.changes import Change, InstallError, Run, Write
-from swarmpy.host.installation import API, CONTEXT, STATE_DIR, Machine
+from swarmpy.host.installation import API, CONTEXT, DOCKER_SWARM_STATE, STATE_DIR, Machine
 
 _ENGINE_OPTIONS = Path("/etc/default/docker")
 _RELOAD_TIMEOUT = 15.0
-_SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
 
 
 def install(parsed: ParsedArgs) -> int:
@@ -125,7 +124,7 @@ def _inspect_host(parsed: ParsedArgs) -> Machine:
         engine_unit="\n".join([engine_unit, *probe.files([_ENGINE_OPTIONS]).values()]) if engine_unit else "",
         engine_running=running,
         engine_version=str((engine or {}).get("ServerVersion", "")),
-        engine_in_swarm=checks.in_docker_swarm(engine) if engine else os.path.exists(_SWARM_STATE),
+        engine_in_swarm=checks.in_docker_swarm(engine) if engine else os.path.exists(DOCKER_SWARM_STATE),
         engine_live_restore=bool((engine or {}).get("LiveRestoreEnabled")),
         contexts=probe.docker_contexts(CONTEXT, users),
         in_cluster=status["node"]["state"] != "inactive"

@@ -1,0 +1,58 @@
+"""`node add` and `join --token-file`: what is refused before anything changes. See also tests/e2e/test_ssh.py."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import Run
+from tests.cli.fake_swarm_daemon import FakeDaemon
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["a.invalid"], "does not begin with ssh://"),
+        (["ssh://a.invalid", "ssh://-V"], "invalid ssh address"),
+        (["ssh://a.invalid/run/a.sock"], "has no socket path"),
+        (["--advertise-addr", "192.0.2.1:2377", "ssh://a.invalid", "ssh://b.invalid"], "several machines"),
+        (["--data-path-addr", "2001:db8::1", "ssh://a.invalid", "ssh://b.invalid"], "several machines"),
+        (["--role", "boss", "ssh://a.invalid"], "boss"),
+    ],
+)
+def test_bad_arguments_stop_before_any_connection(
+    swarmpy: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, words: list[str], message: str
+) -> None:
+    monkeypatch.setenv("PATH", "")
+    done = swarmpy("node", "add", *words)
+    assert done.code
+    assert message in done.err
+    assert daemon.cluster.requests == []
+
+
+def test_join_reads_its_token_from_a_file_or_stdin(swarmpy: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
+    token = daemon.cluster.tokens["Worker"]
+    (tmp_path / "token").write_text(f" {token}\r\n")
+    assert swarmpy("join", "--token-file", str(tmp_path / "token"), "192.0.2.1:2377").code == 0
+    command = [sys.executable, "-m", "swarmpy", "join", "--token-file", "-", "192.0.2.1:2377"]
+    subprocess.run(command, input=token, text=True, check=True)
+    assert [request["body"]["JoinToken"] for request in daemon.sent("POST", "/swarm/join")] == [token] * 2
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        (["--token-file", os.devnull], "holds no token"),
+        (["--token-file", "/no/such/file"], "cannot read --token-file"),
+        (["--token-file", os.devnull, "--token", "x"], "cannot be used together"),
+    ],
+)
+def test_a_bad_token_file_is_refused(
+    swarmpy: Run, daemon: FakeDaemon, flags: list[str], message: str
+) -> None:
+    done = swarmpy("join", *flags, "192.0.2.1:2377")
+    assert (done.code, message in done.err, daemon.cluster.requests) == (1, True, [])
