@@ -7,14 +7,18 @@ import json
 import os
 import random
 import shutil
+import signal
+import socket
 import subprocess
 import sys
 import tarfile
 import tomllib
 import zipfile
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -72,6 +76,51 @@ def test_commands_work_over_ssh(cluster: Cluster, tmp_path: Path, monkeypatch: p
     assert again.stdout.endswith(f"Node w1 ({before}) is Ready as a worker.\n")
     assert 'w1 keeps the role "worker"' in again.stderr
     assert (ssh.logins("m1") - logins, ssh.logins("w1")) == (3, 1)
+    wait_until(lambda: not ssh.processes(), 30, "no ssh process is left")
+
+
+@contextmanager
+def serving(*words: str) -> Iterator[subprocess.Popen[str]]:
+    """Run a command over ssh until the end of the block, and then press Ctrl-C."""
+    command = [sys.executable, "-m", "swarmpy", *MANAGER, *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
+        try:
+            yield process
+        finally:
+            os.killpg(process.pid, signal.SIGINT)
+
+
+@pytest.mark.full
+def test_exec_port_forward_and_dashboard(
+    two_nodes: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, ssh = two_nodes, serve_ssh(two_nodes, tmp_path, monkeypatch)
+    cluster.create("web", "--constraint", "node.hostname==w1")
+    cluster.wait_running("web", 1)
+    data = random.Random(1).randbytes(5_000_000)
+    command = [sys.executable, "-m", "swarmpy", *MANAGER, "exec", "-i", "web", "sh", "-c", "cat; exit 3"]
+    done = subprocess.run(command, input=data, capture_output=True, check=False)
+    assert (done.returncode, done.stdout == data) == (3, True), done.stderr
+
+    with serving("port-forward", "web", ":80") as process, ExitStack() as stack:
+        port = int(process.stdout.readline().split()[1].rpartition(":")[2])
+        held = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(30)]
+        for sock in reversed(held):
+            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            sock.shutdown(socket.SHUT_WR)
+            assert b"version=1" in stack.enter_context(sock.makefile("rb")).read()
+
+    service = cluster.swarmpy("service", "inspect", "--format", "{{.ID}}", "web").stdout.strip()
+    with serving("dashboard") as process:
+        url = urlsplit(next(line for line in process.stdout if "#token=" in line).strip())
+        with closing(HTTPConnection(url.netloc)) as connection:
+            token = url.fragment.removeprefix("token=")
+            connection.request(
+                "GET", f"/api/services/{service}", headers={"Authorization": f"Bearer {token}"}
+            )
+            response = connection.getresponse()
+            assert (response.status, b"web" in response.read()) == (200, True)
+    assert ssh.logins("m1") == 3
     wait_until(lambda: not ssh.processes(), 30, "no ssh process is left")
 
 
