@@ -119,7 +119,7 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
     if any(task.not_before or is_failure(task) for task in tasks):
         failing = find_failing(now, state, service, service_slots(state, service))
     waiting = (task for task in tasks if task.status.state < TaskState.ASSIGNED)
-    files = spec.task_template.container.files
+    files, mounts = spec.task_template.container.files, spec.task_template.container.mounts
     return {
         "name": service.name,
         "stack": spec.labels.get(NAMESPACE_LABEL, ""),
@@ -141,6 +141,7 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
         "networks": {network.target: "" for network in spec.task_template.networks}
         | {vip.network_id: vip.address for vip in service.vips},
+        "volumes": sorted({mount.source for mount in mounts if mount.type == "volume" and mount.source}),
         "secrets": sorted({file.name for file in files if file.kind == "secret"}),
         "configs": sorted({file.name for file in files if file.kind == "config"}),
     }

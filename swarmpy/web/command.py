@@ -29,9 +29,9 @@ def dashboard(parsed: ParsedArgs) -> int:
 
 
 def _require_manager(client: Client) -> None:
-    """Raise CommandError unless the daemon is a manager. One without a leader will do: the page says so."""
-    status = client.get("/swarmpy/v1/status")
-    if not status["node"]["manager"]:
+    """Raise CommandError unless the daemon is a manager. The page says if it is locked or has no leader."""
+    node = client.get("/swarmpy/v1/status")["node"]
+    if not node["manager"] and node["state"] != "locked":
         raise CommandError(
             f"cannot show the cluster: the node at {client.host} is not a manager; run this command on a "
             "manager, or name one with -H"

@@ -15,11 +15,12 @@ from swarmpy.web.upstream import Json, RequestError, Upstream, read_lines
 MAX_EVENTS = 500
 MAX_BACKLOG = 64
 """Messages that a page may fall behind before it is sent a snapshot instead."""
-RETRY_DELAY = 1.0
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 15.0
+"""Exponential backoff in seconds, because each attempt may be an SSH login."""
 SILENCE_TIMEOUT = 15.0
 """Seconds without a summary after which the connection counts as lost. The daemon waits 10 s for a leader."""
 EVENT_BATCH_DELAY = 0.1
-_EVENTS_QUERY = {"since": "1", "filters": json.dumps({"scope": ["swarm"]})}
+_EVENTS_QUERY = {"filters": json.dumps({"scope": ["swarm"]})}
 
 
 class Feed:
@@ -36,6 +37,7 @@ class Feed:
         self._events: dict[bytes, Json] = {}
         """By the daemon's line, which identifies an event that is sent again after a reconnection."""
         self._event_count = 0
+        self._is_connected = asyncio.Event()
         self._new_events: list[Json] = []
         self._queues: set[asyncio.Queue[str]] = set()
         self._followers: list[asyncio.Task[None]] = []
@@ -80,6 +82,7 @@ class Feed:
         self._publish(_encode({"problem": self._problem}))
 
     async def _follow_summary(self) -> None:
+        delay = MIN_RETRY_DELAY
         while True:
             try:
                 await self._read_summary()
@@ -88,7 +91,10 @@ class Feed:
                     self._report("daemon", "this manager is too old for the dashboard: upgrade it to 0.2.0")
                 else:
                     self._report("cluster" if error.status == 503 else "daemon", error.message)
-            await asyncio.sleep(RETRY_DELAY)
+            finally:
+                delay = MIN_RETRY_DELAY if self._is_connected.is_set() else min(2 * delay, MAX_RETRY_DELAY)
+                self._is_connected.clear()
+            await asyncio.sleep(delay)
 
     async def _read_summary(self) -> None:
         path, is_first = "/swarmpy/v1/summary", True
@@ -104,6 +110,7 @@ class Feed:
                 self._problem = None
                 if is_first:
                     self._summary, is_first = message, False
+                    self._is_connected.set()
                     self._publish(self._snapshot())
                 else:
                     self._merge(message)
@@ -123,20 +130,25 @@ class Feed:
 
     async def _follow_events(self) -> None:
         while True:
+            await self._is_connected.wait()
+            newest = next((event["at"] for event in reversed(self._events.values())), 1)
+            query = {**_EVENTS_QUERY, "since": f"{newest // 10**9}.{newest % 10**9:09d}"}
             with suppress(RequestError):  # the summary's stream reports it
                 async with (
-                    self._upstream.open("GET", "/events", _EVENTS_QUERY, timeout=None) as response,
+                    self._upstream.open("GET", "/events", query, timeout=None) as response,
                     aclosing(read_lines(response)) as lines,
                 ):
                     async for line in lines:
                         self._add_event(line)
-            await asyncio.sleep(RETRY_DELAY)
+            await asyncio.sleep(2 * MIN_RETRY_DELAY)
 
     def _add_event(self, line: bytes) -> None:
         event = json.loads(line)
         if event.get("scope") != "swarm" or line in self._events:
             return
         attributes = event["Actor"]["Attributes"]
+        if (event["Type"], event["Action"], len(attributes)) == ("node", "update", 1):
+            return  # it has only a name: nodes report their ports and routes this way
         self._event_count += 1
         self._events[line] = row = {
             "number": self._event_count,

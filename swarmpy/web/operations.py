@@ -95,12 +95,8 @@ async def scale(upstream: Upstream, service_id: str, body: Json) -> Json:
 
 async def restart(upstream: Upstream, service_id: str, _body: Json) -> Json:
     """Replace all tasks in a rolling update, or run a job again."""
-
-    def edit(service: Json) -> None:
-        template = service["Spec"]["TaskTemplate"]
-        template["ForceUpdate"] = (template.get("ForceUpdate") or 0) + 1
-
-    return await _update(upstream, f"/services/{service_id}", edit)
+    reply = await upstream.post(f"/swarmpy/v1/services/{service_id}/restart", {})
+    return {"warnings": reply["warnings"]}
 
 
 async def roll_back(upstream: Upstream, service_id: str, body: Json) -> Json:

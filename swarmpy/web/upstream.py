@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -30,14 +31,17 @@ class RequestError(Exception):
 
 
 class _Connector(aiohttp.BaseConnector):
-    """Opens a connection for each request with `Client.open_socket`, which blocks and is not thread-safe."""
+    """Opens a connection for each request with `Client.open_socket`, which blocks."""
 
-    def __init__(self, client: Client, thread: ThreadPoolExecutor) -> None:
+    def __init__(self, client: Client) -> None:
         super().__init__(force_close=True, limit=0)
-        self._client, self._thread = client, thread
+        self._client = client
 
     async def _create_connection(self, req: Any, traces: Any, timeout: Any) -> ResponseHandler:
-        opening = self._thread.submit(self._client.open_socket)
+        opening: Future[socket.socket] = Future()
+        opening.set_running_or_notify_cancel()
+        # Not an executor's thread: the process would wait at exit for an SSH login that hangs.
+        threading.Thread(target=self._open, args=(opening,), daemon=True).start()
         try:
             sock = await asyncio.wrap_future(opening)
         except asyncio.CancelledError:
@@ -47,9 +51,15 @@ class _Connector(aiohttp.BaseConnector):
         _, protocol = await loop.create_connection(lambda: ResponseHandler(loop), sock=sock)
         return protocol
 
+    def _open(self, opening: Future[socket.socket]) -> None:
+        try:
+            opening.set_result(self._client.open_socket())
+        except Exception as error:
+            opening.set_exception(error)
+
 
 def _close_unused(opening: Future[socket.socket]) -> None:
-    if not opening.cancelled() and opening.exception() is None:
+    if opening.exception() is None:
         opening.result().close()
 
 
@@ -58,13 +68,11 @@ class Upstream:
 
     def __init__(self, client: Client) -> None:
         self.host = client.host
-        self._thread = ThreadPoolExecutor(1)
-        self._session = aiohttp.ClientSession("http://swarmpy", connector=_Connector(client, self._thread))
+        self._session = aiohttp.ClientSession("http://swarmpy", connector=_Connector(client))
 
     async def close(self) -> None:
         """Close all connections."""
         await self._session.close()
-        self._thread.shutdown(wait=False, cancel_futures=True)
 
     async def get(self, path: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON."""

@@ -49,6 +49,7 @@ BENCHES = (
     Bench("calls", 12, "API latency, compared with Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
+    Bench("dashboard", 2, "the dashboard with 1,000 services and 10,000 tasks", trial=("--services", "20", *ONCE)),
     Bench("volumes", 3, "moving a 1 GB volume, compared with tar and nc", trial=("--megabytes", "20", *ONCE)),
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
     Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),

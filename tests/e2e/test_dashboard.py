@@ -118,7 +118,7 @@ async def lose_a_worker_and_update(cluster: Cluster, page: Page) -> None:
 
 async def use_actions(cluster: Cluster, page: Page) -> None:
     await go(page, "Services", "shop_web")
-    await act(page, "Roll back", shows=f"{WEB_2}")
+    await act(page, "Roll back", shows=WEB_2)
     await expect(region(page, "Rollout")).to_contain_text("Rollback completed")
     assert {task["Image"].partition("@")[0] for task in cluster.wait_running("shop_web", 4)} == {WEB_1}
     await go(page, "Services", "shop_db")
@@ -127,7 +127,7 @@ async def use_actions(cluster: Cluster, page: Page) -> None:
     await expect(region(page, "Task history").locator("tbody .badge")).to_have_text(["Running", "Shutdown"])
     assert cluster.tasks("shop_db")[0]["ID"] != before["ID"]
     await go(page, "Nodes", "w1")
-    await act(page, "Drain", shows="shop_db")
+    await act(page, "Drain", shows="volumes of shop_db stay on this node")
     await expect(page.get_by_role("status")).to_contain_text("no other node can take")
     await expect(region(page, "Tasks")).to_contain_text("No tasks on this node")
     await act(page, "Activate")

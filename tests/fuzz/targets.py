@@ -71,6 +71,7 @@ from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.web.logs import LogParser
 from tests.adapters.test_image_archive import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (
     BODIES,
@@ -828,6 +829,15 @@ def autoscale_policies(text: str) -> None:
         assert 1 <= policy.min <= policy.max
         assert policy.cpu > 0 or policy.memory > 0
         assert autoscale.MIN_WINDOW <= policy.window <= autoscale.MAX_WINDOW
+
+
+@target(st.tuples(st.lists(st.binary(max_size=12) | st.just(b"\2\0\0\0\0\0\0\3")), st.booleans()))
+def dashboard_log_lines(case: tuple[list[bytes], bool]) -> None:
+    """Any stream gives the same lines however it is chunked."""
+    chunks, tty = case
+    parser = LogParser(tty=tty)
+    lines = [line for chunk in chunks for line in parser.feed(chunk)]
+    assert lines == LogParser(tty=tty).feed(b"".join(chunks))
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

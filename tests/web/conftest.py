@@ -12,8 +12,9 @@ from swarmpy.cli.client import Client
 from swarmpy.plan.explain import explain
 from swarmpy.web.server import Dashboard
 from tests.api.conftest import Rig, rig
+from tests.cli.ssh.conftest import ssh
 
-__all__ = ["rig"]
+__all__ = ["rig", "ssh"]
 
 
 @asynccontextmanager

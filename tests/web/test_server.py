@@ -22,6 +22,7 @@ from swarmpy.web import feed, server
 from swarmpy.web.operations import ACTIONS, QUERIES
 from swarmpy.web.upstream import Upstream
 from tests.api.conftest import Rig
+from tests.cli.ssh.server import Ssh
 from tests.web.browser import dashboard_process
 from tests.web.conftest import serve, update_service
 
@@ -231,6 +232,19 @@ async def test_pages_share_one_stream_that_ends_with_the_last(rig: Rig, visitor:
     assert (most, waiting) == (1, 0)
 
 
+async def test_events_are_not_repeated_after_a_reconnection(rig: Rig, visitor: Visitor) -> None:
+    rig.clock.time = 2 * rig.control.current.at
+    await rig.create(Name="before")
+    async with visitor.connect("feed") as page:
+        assert [event["name"] for event in (await receive(page, "events"))["events"]] == ["before"]
+        await rig.server.stop()
+        await receive(page, "problem")
+        await rig.server.start(rig.socket)
+        await receive(page, "reset")
+        await rig.create(Name="after")
+        assert [event["name"] for event in (await receive(page, "events"))["events"]] == ["after"]
+
+
 async def test_slow_page_gets_a_snapshot_instead_of_a_backlog(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +275,17 @@ async def test_command_serves_on_loopback_with_a_new_token_each_time(rig: Rig) -
         assert url.startswith("http://127.0.0.1:")
         assert [(await item.call("GET", "session"))[1]["read_only"] for item in (one, other)] == [False, True]
         assert (await other.call("GET", "session", Authorization=f"Bearer {one.token}"))[0] == 401
+
+
+@pytest.mark.ssh
+async def test_command_works_over_ssh(rig: Rig, ssh: Ssh) -> None:
+    key = await rig.create()
+    async with aiohttp.ClientSession() as session, dashboard_process(f"ssh://manager{rig.socket}") as url:
+        visitor = Visitor(session, url)
+        async with visitor.connect("feed") as websocket:
+            assert (await receive(websocket, "reset"))["services"][key]["total"] == 2
+            assert (await visitor.call("POST", f"services/{key}/scale", {"replicas": 3}))[0] == 200
+            assert (await receive(websocket, "services"))["services"][key]["total"] == 3
 
 
 async def test_command_reports_what_keeps_it_from_starting(

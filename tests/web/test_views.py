@@ -67,6 +67,8 @@ async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page)
             await open_tab(page, tab)
             await shows_text(selector)
         await expect(page.locator(".text")).to_have_text(f"red {ESCAPED}")
+        await go(page, "Overview")
+        await shows_text(".event")
         for section in SECTIONS:
             await go(page, section)
             assert await fits_the_screen(page), section

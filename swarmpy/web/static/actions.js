@@ -5,7 +5,7 @@ import { inline, loading, notice, tag } from "./components.js";
 import { openDialog, toast } from "./dialog.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
-import { refresh, sorted, store, where } from "./store.js";
+import { byName, refresh, sorted, store, where } from "./store.js";
 import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
@@ -19,6 +19,11 @@ async function perform(path, body, message) {
   toast(message, (await request(path, body)).warnings);
 }
 
+function pausedNotice(service) {
+  const text = "Its last update was paused after a failure. This change builds on that spec and resumes the update.";
+  return service.update?.state.endsWith("paused") && notice("warn", text);
+}
+
 function scale(service) {
   const attributes = { name: "replicas", type: "number", min: 0, max: MAX_REPLICAS, required: true, autofocus: true };
   openDialog({
@@ -28,6 +33,7 @@ function scale(service) {
       h("p", `It has ${count(service.total, "replica")} now.`),
       h("label.field", "Replicas",
         h("input", { ...attributes, value: service.total, onfocus: (event) => event.target.select() })),
+      pausedNotice(service),
     ],
     submit(form) {
       const replicas = form.elements.replicas.valueAsNumber;
@@ -41,7 +47,7 @@ function restart(service) {
   openDialog({
     title: `Restart ${service.name}?`,
     verb: "Restart",
-    body: () => h("p", service.job ? "This runs the job again." : effect),
+    body: () => [h("p", service.job ? "This runs the job again." : effect), pausedNotice(service)],
     submit: () => perform(`services/${service.id}/restart`, {}, `Restarting ${service.name}`),
   });
 }
@@ -69,12 +75,17 @@ function rollBack(service) {
 
 function drainImpact(node) {
   const tasks = where("tasks", "node", node.id).filter((task) => task.desired === "running");
-  const names = new Set(tasks.map((task) => store.services.get(task.service)?.name).filter(Boolean));
+  const services = [...new Set(tasks.map((task) => store.services.get(task.service)))].filter(Boolean).sort(byName);
+  const stateful = services.filter((service) => service.volumes.length && !service.mode.startsWith("global"));
   const canTakeOver = (other) => other.id !== node.id && other.state === "ready" && other.availability === "active";
   const effect = `This stops its ${count(tasks.length, "task")}. Replicated tasks move to other nodes if they fit there.`;
   return [
     h("p", tasks.length ? effect : "It has no tasks.", " It gets no new tasks until it is activated."),
-    names.size > 0 && inline([...names].sort().map(tag), 12),
+    services.length > 0 && inline(services.map((service) => tag(service.name)), 12),
+    stateful.length > 0 &&
+      notice("warn",
+        `Local volumes of ${stateful.map((service) => service.name).join(", ")} stay on this node. To move the data too, use `,
+        h("code", "swarmpy node update --availability drain --move-volumes"), "."),
     !sorted("nodes").some(canTakeOver) && notice("warn", "No other node is ready and active."),
   ];
 }

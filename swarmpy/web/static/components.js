@@ -54,7 +54,7 @@ export const notice = (tone, ...text) => h("p.notice", { class: tone }, icon("al
 
 /** A horizontal bar. `parts` are [tone, value] pairs. */
 export function meter(total, ...parts) {
-  const width = (value) => `${total ? Math.min(100, (100 * value) / total) : 0}%`;
+  const width = (value) => `${total && value ? Math.min(100, Math.max(1, (100 * value) / total)) : 0}%`;
   return h("span.meter", { "aria-hidden": "true" },
     parts.map(([tone, value], key) => h("span", { key, class: tone, style: { width: width(value) } })));
 }
@@ -88,7 +88,7 @@ export class Listing {
     const label = `Filter ${this.noun}`;
     const oninput = (event) => this.set({ query: event.target.value });
     return h("label.filter", icon("search"),
-      h("input", { type: "search", placeholder: label, "aria-label": label, spellcheck: "false", oninput }),
+      h("input", { type: "search", value: this.query, placeholder: label, "aria-label": label, spellcheck: "false", oninput }),
       h("kbd", { "aria-hidden": "true" }, "/"));
   }
 

@@ -104,7 +104,8 @@ export async function connect() {
 
 /**
  * Load `path` until `signal` aborts, into the `data` and `error` of the object that is returned: every
- * `interval` ms, and whenever `version()` changes. A hidden page loads nothing, and slow replies slow it down.
+ * `interval` ms, and whenever `version()` changes. Slow replies slow it down, and it waits while the page is
+ * hidden or disconnected.
  */
 export function poll(path, signal, { interval, version = () => 0, onData }) {
   const result = { data: null, error: null };
@@ -120,7 +121,7 @@ export function poll(path, signal, { interval, version = () => 0, onData }) {
       refresh();
       await sleep(Math.min(Math.max(250, performance.now() - started), interval));
       const isDue = () => performance.now() - started >= interval || version() !== seen;
-      while (!signal.aborted && (document.hidden || !isDue())) await sleep(100);
+      while (!signal.aborted && (document.hidden || store.problem || !isDue())) await sleep(100);
     }
   })();
   return result;

@@ -34,7 +34,6 @@ export class LogPanel {
     } else if (!isActive && this.#controller) {
       this.#controller.abort();
       this.#controller = this.#frozen = null;
-      this.#listing.query = "";
     }
   }
 
@@ -44,7 +43,8 @@ export class LogPanel {
       if (signal.aborted) return;
       this.#error ??= "The log stream has ended";
       refresh();
-      await sleep(RETRY_DELAY);
+      do await sleep(RETRY_DELAY);
+      while (store.problem && !signal.aborted);
     }
   }
 

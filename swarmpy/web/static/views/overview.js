@@ -1,23 +1,23 @@
 // The overview: quorum margin, totals, current problems, rollouts and where tasks run.
 
-import { badge, card, empty, link, meter, muted, pageHeader, stat, time } from "../components.js";
+import { badge, card, empty, link, Listing, meter, muted, pageHeader, stat, time } from "../components.js";
 import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
 import { isProblem, isRollingOut, nodeStatus, problems, quorum, serviceStatus, severity } from "../health.js";
 import { sorted, store, where } from "../store.js";
-import { eventDetails, eventSubject } from "./events.js";
+import { eventDetails, eventSubject, eventTitle } from "./events.js";
 import { roleOf } from "./nodes.js";
 import { rolloutMeter } from "./services.js";
 import { legend, tiles } from "./tiles.js";
 
 const MAX_ROWS = 6;
-const MAX_NODES = 12;
+const MAX_NODES = 8;
 
 const more = (path, text) => h("a.more", { href: `#/${path}` }, text);
 
 function quorumStat() {
   const { managers, reachable, needed, margin, lost } = quorum();
-  const tone = (node) => (lost ? "idle" : node.manager === "unreachable" ? "bad" : "ok");
+  const tone = (node) => (lost ? "idle" : node.manager === "unreachable" ? "bad" : margin ? "ok" : "warn");
   const members = h("span.members", managers.map((node) => h("span", { class: tone(node), title: `${node.name}: ${node.manager}` })));
   if (lost) return stat("Quorum margin", "Lost", "", members, h("p", `${needed} of ${count(managers.length, "manager")} needed`));
   return stat("Quorum margin", String(margin), `${margin === 1 ? "manager" : "managers"} can fail`, members,
@@ -46,14 +46,14 @@ function totals() {
       meter(desired, ["ok", running]), h("p", running < desired ? `${number(desired - running)} missing` : "None missing")));
 }
 
-function problemsCard() {
-  const found = problems();
+function problemsCard(listing) {
+  const [shown, pager] = listing.paginate(problems());
   const row = (problem) =>
     h("li", { key: problem.href, "data-item": true, tabindex: -1 },
       h("div.grow", h("a", { href: problem.href }, problem.name), problem.detail && h("p", capitalize(problem.detail))),
       badge(problem));
-  return card("Problems", found.length > MAX_ROWS && more("services", `${number(found.length - MAX_ROWS)} more`),
-    found.length ? h("ul.rows", found.slice(0, MAX_ROWS).map(row)) : h("div.ok", empty("check", "No problems")));
+  const allClear = h("div.ok", empty("check", "No problems", "Failing services and unreachable nodes appear here."));
+  return card("Problems", null, shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
 }
 
 function rolloutsCard() {
@@ -75,22 +75,27 @@ function nodesCard() {
   const row = (node) =>
     h("li.placement", { key: node.id, "data-item": true, tabindex: -1 },
       h("div.name", link("nodes", node.id), h("p", roleOf(node))),
-      tiles(where("tasks", "node", node.id), { limit: 60 }),
+      tiles(where("tasks", "node", node.id), { limit: 36 }),
       badge(nodeStatus(node)));
   return card("Tasks by node", hidden > 0 && more("nodes", `${number(hidden)} more`), h("ul.rows", nodes.map(row)), h("footer", legend()));
 }
 
 function eventsCard() {
   const row = (event) =>
-    h("li", { key: event.number },
-      h("div.grow", eventSubject(event), h("p", eventDetails(event) || `${capitalize(event.type)} ${event.action}`)),
+    h("li.event", { key: event.number },
+      h("div.name", eventSubject(event)),
+      h("p.grow", eventDetails(event) || eventTitle(event)),
       muted(time(event.at)));
   return card("Recent events", more("events", "All events"),
     store.events.length ? h("ul.rows", store.events.slice(0, 4).map(row)) : empty("events", "No recent events"));
 }
 
-export const overviewView = () => () => [
-  pageHeader({ title: "Overview" }),
-  totals(),
-  h("div.columns.overview", h("div.column", problemsCard(), rolloutsCard(), eventsCard()), h("div.column", nodesCard())),
-];
+export function overviewView() {
+  const listing = new Listing("problems", MAX_ROWS);
+  return () => [
+    pageHeader({ title: "Overview" }),
+    totals(),
+    h("div.columns.overview", h("div.column", problemsCard(listing), rolloutsCard()), nodesCard()),
+    eventsCard(),
+  ];
+}

@@ -19,12 +19,14 @@ function rolloutCard(service) {
   const { current, running, total, update } = service;
   const [value, unit] = service.job ? [service.completed, "completed"] : [current, "running the current spec"];
   const outdated = !service.job && running > current && `${count(running - current, "task")} on a previous spec`;
-  return card("Rollout", update && muted(capitalize(update.state.replace("_", " "))),
+  const tasks = where("tasks", "service", service.id).filter((task) => taskStatus(task).label !== "Lost");
+  return card("Rollout", muted("Changed ", time(service.updated_at)),
     h("div.padded",
       h("p.figure", h("strong", number(value)), muted(` of ${number(total)} ${unit}`)),
       rolloutMeter(service),
-      tiles(where("tasks", "service", service.id), { limit: 100, named: false }),
-      (outdated || update) && h("p.muted", outdated || capitalize(update.message))));
+      tiles(tasks, { limit: 100, named: false }),
+      outdated && h("p.muted", outdated),
+      update && h("p.muted", capitalize(update.message || update.state.replace("_", " ")))));
 }
 
 function outcome(task) {
@@ -72,7 +74,6 @@ export function serviceView({ id, signal }) {
     const service = store.services.get(id);
     logs.setActive(Boolean(service) && tab === "logs");
     if (!service) return empty("services", "No such service", "It may have been removed.");
-    if (tab) listing.query = "";
     const status = serviceStatus(service);
     const about = [mono(withoutDigest(service.image)), service.mode, service.stack && stackLink(service.stack), ...portsOf(service).slice(0, 4)];
     const subtitle = about.filter(Boolean).map((part, index) => [index > 0 && " · ", part]);

@@ -15,8 +15,9 @@ export function tiles(tasks, { limit = 120, named = tasks.length <= MAX_NAMED } 
   if (shown.length > limit) shown = shown.sort((a, b) => severity(a) - severity(b)).slice(0, limit);
   const tile = ({ task, tone, label }) => {
     const title = `${task.name}: ${label.toLowerCase()}${task.outdated ? ", previous spec" : ""}`;
+    const style = task.outdated && tone === "ok" ? "ok outdated" : tone;
     const attributes = { key: task.id, href: `#/services/${task.service}`, title, "aria-label": title, tabindex: -1 };
-    return h("a.tile", { ...attributes, class: `${tone}${task.outdated ? " outdated" : ""}` }, named && task.name);
+    return h("a.tile", { ...attributes, class: style }, named && task.name);
   };
   return h("div.tiles", { class: !named && "compact" },
     shown.sort((a, b) => byName(a.task, b.task)).map(tile),

@@ -28,14 +28,14 @@ export function usageCards(id, signal) {
     const { tasks, missing } = stats.data;
     const silent = missing.map((entry) => entry.node_name);
     const gap = stats.error ?? (silent.length > 0 && `No data from ${silent.join(", ")}`);
-    if (!tasks.length) return card(metric.label, null, empty("events", gap || "No running tasks"));
+    if (!tasks.length) return card(metric.label, null, gap ? empty("alert", "No samples", gap) : empty("events", "No running tasks"));
     const points = samples.map(({ at, values }) => ({ at, value: values[index] }));
     const limit = tasks.every(metric.limit) && ` of ${metric.format(sum(tasks, metric.limit))}`;
     return card(metric.label, muted(count(tasks.length, "task")),
       h("div.padded",
         h("p.figure", h("strong", metric.format(points.at(-1).value)), limit && muted(limit)),
         chart(points, metric),
-        gap && h("p.error-text", gap)));
+        gap && h("p.muted", gap)));
   }
   return () => METRICS.map(metricCard);
 }
