@@ -6,6 +6,8 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 
+from swarmpy.cli.commands.service.spec import refuse_manual_count
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.web import specs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
@@ -88,6 +90,10 @@ async def scale(upstream: Upstream, service_id: str, body: Json) -> Json:
         mode = service["Spec"].get("Mode") or {}
         if any(value is not None for name, value in mode.items() if name != "Replicated"):
             raise RequestError(400, "cannot scale this service: only replicated services have replicas")
+        try:
+            refuse_manual_count(service["Spec"])
+        except CommandError as error:
+            raise RequestError(400, error.message) from None
         service["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
 
     return await _update(upstream, f"/services/{service_id}", edit)

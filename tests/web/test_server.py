@@ -15,6 +15,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from swarmpy.api.resources import summary
 from swarmpy.cli.client import Client
 from swarmpy.cli.main import main
 from swarmpy.model.commands import UpdateService
@@ -177,6 +178,13 @@ async def test_scale_refuses_a_global_service(rig: Rig, visitor: Visitor) -> Non
     assert (status, "only replicated" in body["message"]) == (400, True)
 
 
+async def test_scale_refuses_an_autoscaled_service(rig: Rig, visitor: Visitor) -> None:
+    template = {"ContainerSpec": {"Image": "i"}, "Resources": {"Reservations": {"NanoCPUs": 10**8}}}
+    key = await rig.create(Labels={"io.swarmpy.autoscale": "min=1,max=4,cpu=70"}, TaskTemplate=template)
+    status, body = await visitor.call("POST", f"services/{key}/scale", {"replicas": 3})
+    assert (status, "is autoscaled" in body["message"]) == (400, True)
+
+
 async def test_action_keeps_a_concurrent_change(rig: Rig, visitor: Visitor) -> None:
     key, submit = await rig.create(), rig.control.submit
 
@@ -200,7 +208,10 @@ async def test_rollback_applies_only_to_what_the_user_saw(rig: Rig, visitor: Vis
     assert rig.control.current.services[key].view.replicas == 2
 
 
-async def test_pages_share_one_stream_that_ends_with_the_last(rig: Rig, visitor: Visitor) -> None:
+async def test_pages_share_one_stream_that_ends_with_the_last(
+    rig: Rig, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(summary, "HEARTBEAT_INTERVAL", 3600)
     waiting, wait_changed = 0, rig.control.wait_changed
     most, idle = 0, asyncio.Event()
 
@@ -232,6 +243,7 @@ async def test_pages_share_one_stream_that_ends_with_the_last(rig: Rig, visitor:
     assert (most, waiting) == (1, 0)
 
 
+@pytest.mark.slow
 async def test_events_are_not_repeated_after_a_reconnection(rig: Rig, visitor: Visitor) -> None:
     rig.clock.time = 2 * rig.control.current.at
     await rig.create(Name="before")
@@ -264,6 +276,7 @@ async def test_slow_page_gets_a_snapshot_instead_of_a_backlog(
     await upstream.close()
 
 
+@pytest.mark.slow
 async def test_command_serves_on_loopback_with_a_new_token_each_time(rig: Rig) -> None:
     host = f"unix://{rig.socket}"
     async with (

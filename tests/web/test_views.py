@@ -199,6 +199,7 @@ async def test_logs_follow_pause_and_filter(rig: Rig, page: Page) -> None:
         await page.get_by_role("log").press("Home")
         follow = page.get_by_role("button", name="Follow")
         await expect(follow).to_be_visible()
+        await expect(page.get_by_role("log")).to_have_js_property("scrollTop", 0)
         write("newest\n")
         await follow.click()
         await expect(last).to_contain_text("newest")

@@ -31,8 +31,11 @@ function scale(service) {
     verb: "Scale",
     body: () => [
       h("p", `It has ${count(service.total, "replica")} now.`),
-      h("label.field", "Replicas",
-        h("input", { ...attributes, value: service.total, onfocus: (event) => event.target.select() })),
+      h(
+        "label.field",
+        "Replicas",
+        h("input", { ...attributes, value: service.total, onfocus: (event) => event.target.select() }),
+      ),
       pausedNotice(service),
     ],
     submit(form) {
@@ -55,7 +58,10 @@ function restart(service) {
 function rollBack(service) {
   let details, failure;
   request(`services/${service.id}`)
-    .then((reply) => (details = reply), (error) => (failure = error.message))
+    .then(
+      (reply) => (details = reply),
+      (error) => (failure = error.message),
+    )
     .then(refresh);
   const preview = () => {
     const undone = details.changes.map((change) => ({ ...change, old: change.new, new: change.old }));
@@ -81,11 +87,18 @@ function drainImpact(node) {
   const effect = `This stops its ${count(tasks.length, "task")}. Replicated tasks move to other nodes if they fit there.`;
   return [
     h("p", tasks.length ? effect : "It has no tasks.", " It gets no new tasks until it is activated."),
-    services.length > 0 && inline(services.map((service) => tag(service.name)), 12),
+    services.length > 0 &&
+      inline(
+        services.map((service) => tag(service.name)),
+        12,
+      ),
     stateful.length > 0 &&
-      notice("warn",
+      notice(
+        "warn",
         `Local volumes of ${stateful.map((service) => service.name).join(", ")} stay on this node. To move the data too, use `,
-        h("code", "swarmpy node update --availability drain --move-volumes"), "."),
+        h("code", "swarmpy node update --availability drain --move-volumes"),
+        ".",
+      ),
     !sorted("nodes").some(canTakeOver) && notice("warn", "No other node is ready and active."),
   ];
 }

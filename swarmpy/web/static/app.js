@@ -81,31 +81,41 @@ function applyTheme() {
 function sidebar() {
   const entry = (section) => {
     const total = section.path ? store[section.path]?.size : problems().length;
-    return h("a", { href: `#/${section.path}`, "aria-current": section === route.section && "page" },
+    return h(
+      "a",
+      { href: `#/${section.path}`, "aria-current": section === route.section && "page" },
       icon(section.path || "overview"),
       section.title,
-      total > 0 && h("span.count", { class: !section.path && "alarm" }, number(total)));
+      total > 0 && h("span.count", { class: !section.path && "alarm" }, number(total)),
+    );
   };
-  const tool = (name, label, onclick) => h("button.plain", { class: name, title: label, "aria-label": label, onclick }, icon(name));
+  const tool = (name, label, onclick) =>
+    h("button.plain", { class: name, title: label, "aria-label": label, onclick }, icon(name));
   const [tone, state] = store.problem ? ["bad", "Not live"] : store.loaded ? ["ok", "Live"] : ["idle", "Connecting"];
-  return h("aside.sidebar",
+  return h(
+    "aside.sidebar",
     h("a.brand", { href: "#/" }, h("img", { src: "logo.svg", alt: "" }), "swarmpy"),
     h("nav", { "aria-label": "Sections" }, SECTIONS.map(entry)),
-    h("footer",
+    h(
+      "footer",
       h("span.connection", { class: tone, title: store.session?.host }, state),
       store.session?.read_only && tag("Read-only"),
       tool("keyboard", "Keyboard shortcuts", () => showShortcuts(SECTIONS)),
-      tool("theme", "Switch between light and dark", toggleTheme)));
+      tool("theme", "Switch between light and dark", toggleTheme),
+    ),
+  );
 }
 
 function content() {
   const [title, advice] = PROBLEMS[store.problem?.kind] ?? [];
   const detail = advice ?? `${capitalize(store.problem?.message ?? "").replace(/\.$/, "")}.`;
   const retrying = store.problem?.kind === "token" ? "" : " Reconnecting…";
-  if (!store.loaded) return title ? h("div.blocked", { role: "alert" }, empty("alert", title, detail, retrying)) : loading();
+  if (!store.loaded)
+    return title ? h("div.blocked", { role: "alert" }, empty("alert", title, detail, retrying)) : loading();
   const stale = ` Showing the state at ${clock(new Date(store.confirmedAt))}.`;
   return [
-    title && h("div.banner", { role: "alert" }, icon("alert"), h("p", h("strong", `${title}. `), detail, stale, retrying)),
+    title &&
+      h("div.banner", { role: "alert" }, icon("alert"), h("p", h("strong", `${title}. `), detail, stale, retrying)),
     h("div.view", { key: route.key, class: title && "stale" }, route.render(route.tab)),
   ];
 }

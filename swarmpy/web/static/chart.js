@@ -30,13 +30,28 @@ export function chart(points, { label, format, minimum }) {
     return [h("path.area", { d: `${line}V${HEIGHT}H${x(segment[0])}z` }), h("path.line", { d: line })];
   };
   const sample = (point) =>
-    h("path.sample", { d: `M${x(point)} 0V${HEIGHT}` }, h("title", `${clock(new Date(point.at))}  ${format(point.value)}`));
+    h(
+      "path.sample",
+      { d: `M${x(point)} 0V${HEIGHT}` },
+      h("title", `${clock(new Date(point.at))}  ${format(point.value)}`),
+    );
   const description = `${label}: ${format(points.at(-1).value)} now, at most ${format(peak)}`;
-  return h("div.chart",
-    h("div.y-axis", [top, top / 2, 0].map((value) => h("span", format(value)))),
-    h("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": description },
+  return h(
+    "div.chart",
+    h(
+      "div.y-axis",
+      [top, top / 2, 0].map((value) => h("span", format(value))),
+    ),
+    h(
+      "svg",
+      { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": description },
       h("path.grid", { d: [0, HEIGHT / 2, HEIGHT].map((level) => `M0 ${level}H${WIDTH}`).join("") }),
       segments(points).map(draw),
-      points.map(sample)),
-    h("div.x-axis", [start, end].map((at) => h("span", clock(new Date(at))))));
+      points.map(sample),
+    ),
+    h(
+      "div.x-axis",
+      [start, end].map((at) => h("span", clock(new Date(at)))),
+    ),
+  );
 }

@@ -24,7 +24,11 @@ export function link(table, id, fallback = id?.slice(0, 12)) {
 /** Show the first few of `items`, and the number of the others. */
 export function inline(items, limit = 6) {
   if (!items.length) return none();
-  return h("span.inline", items.slice(0, limit), items.length > limit && muted(`+${number(items.length - limit)} more`));
+  return h(
+    "span.inline",
+    items.slice(0, limit),
+    items.length > limit && muted(`+${number(items.length - limit)} more`),
+  );
 }
 
 export function time(value) {
@@ -33,12 +37,16 @@ export function time(value) {
 }
 
 export function pageHeader({ title, parent, status, subtitle, actions }) {
-  return h("header.page-header",
-    h("div.heading",
+  return h(
+    "header.page-header",
+    h(
+      "div.heading",
       parent && h("a.parent", { href: `#/${parent}` }, capitalize(parent)),
       h("div.title", h("h1", title), status && badge(status)),
-      subtitle && h("p.subtitle", subtitle)),
-    actions && h("div.actions", actions));
+      subtitle && h("p.subtitle", subtitle),
+    ),
+    actions && h("div.actions", actions),
+  );
 }
 
 export function card(title, aside, ...content) {
@@ -49,24 +57,36 @@ export function empty(iconName, title, ...text) {
   return h("div.empty", icon(iconName), h("strong", title), text.length > 0 && h("p", text));
 }
 
-export const loading = (error) => (error ? empty("alert", "Cannot load this", error) : h("div.empty.loading", "Loading…"));
+export const loading = (error) =>
+  error ? empty("alert", "Cannot load this", error) : h("div.empty.loading", "Loading…");
 export const notice = (tone, ...text) => h("p.notice", { class: tone }, icon("alert"), h("span", text));
 
 /** A horizontal bar. `parts` are [tone, value] pairs. */
 export function meter(total, ...parts) {
   const width = (value) => `${total && value ? Math.min(100, Math.max(1, (100 * value) / total)) : 0}%`;
-  return h("span.meter", { "aria-hidden": "true" },
-    parts.map(([tone, value], key) => h("span", { key, class: tone, style: { width: width(value) } })));
+  return h(
+    "span.meter",
+    { "aria-hidden": "true" },
+    parts.map(([tone, value], key) => h("span", { key, class: tone, style: { width: width(value) } })),
+  );
 }
 
 export function stat(label, value, unit, ...rest) {
-  return h("section.card.stat", { key: label, "aria-label": label },
-    h("h2", label), h("p.figure", h("strong", value), unit && muted(` ${unit}`)), rest);
+  return h(
+    "section.card.stat",
+    { key: label, "aria-label": label },
+    h("h2", label),
+    h("p.figure", h("strong", value), unit && muted(` ${unit}`)),
+    rest,
+  );
 }
 
 /** A list of [term, description] pairs. */
 export const facts = (pairs) =>
-  h("dl.facts", pairs.map(([term, value]) => h("div", { key: term }, h("dt", term), h("dd", value))));
+  h(
+    "dl.facts",
+    pairs.map(([term, value]) => h("div", { key: term }, h("dt", term), h("dd", value))),
+  );
 
 /** The filter text, sort order and page of a list. It lives as long as its view. */
 export class Listing {
@@ -87,9 +107,19 @@ export class Listing {
   filterBox() {
     const label = `Filter ${this.noun}`;
     const oninput = (event) => this.set({ query: event.target.value });
-    return h("label.filter", icon("search"),
-      h("input", { type: "search", value: this.query, placeholder: label, "aria-label": label, spellcheck: "false", oninput }),
-      h("kbd", { "aria-hidden": "true" }, "/"));
+    return h(
+      "label.filter",
+      icon("search"),
+      h("input", {
+        type: "search",
+        value: this.query,
+        placeholder: label,
+        "aria-label": label,
+        spellcheck: "false",
+        oninput,
+      }),
+      h("kbd", { "aria-hidden": "true" }, "/"),
+    );
   }
 
   /** Return the rows whose text contains every word of the filter. */
@@ -117,7 +147,10 @@ export class Listing {
       return h("button", { "aria-disabled": String(!exists), onclick: () => exists && this.set({ page }) }, label);
     };
     const range = `${number(start + 1)}–${number(start + shown.length)} of ${number(rows.length)}`;
-    return [shown, last > 0 && h("div.pager", muted(range), turn("Previous", this.page - 1), turn("Next", this.page + 1))];
+    return [
+      shown,
+      last > 0 && h("div.pager", muted(range), turn("Previous", this.page - 1), turn("Next", this.page + 1)),
+    ];
   }
 
   /**
@@ -131,9 +164,23 @@ export class Listing {
     const [shown, pager] = this.paginate(this.#sort(matching, columns));
     const cells = (row) => columns.map((column) => h("td", { class: column.wide && "wide" }, [column.cell(row)]));
     return [
-      h("div.scroll", h("table",
-        h("thead", h("tr", columns.map((column) => this.#heading(column)))),
-        h("tbody", shown.map((row) => h("tr", { key: key(row), "data-item": true, tabindex: -1 }, cells(row)))))),
+      h(
+        "div.scroll",
+        h(
+          "table",
+          h(
+            "thead",
+            h(
+              "tr",
+              columns.map((column) => this.#heading(column)),
+            ),
+          ),
+          h(
+            "tbody",
+            shown.map((row) => h("tr", { key: key(row), "data-item": true, tabindex: -1 }, cells(row))),
+          ),
+        ),
+      ),
       pager,
     ];
   }
@@ -150,7 +197,10 @@ export class Listing {
     const isSorted = this.sortBy === title;
     const onclick = () => this.set({ sortBy: title, descending: isSorted && !this.descending });
     const order = isSorted && (this.descending ? "descending" : "ascending");
-    return h("th", { scope: "col", class: wide && "wide", "aria-sort": order },
-      sort ? h("button", { onclick }, title) : title);
+    return h(
+      "th",
+      { scope: "col", class: wide && "wide", "aria-sort": order },
+      sort ? h("button", { onclick }, title) : title,
+    );
   }
 }

@@ -60,22 +60,37 @@ function renderDialog(dialog) {
     dialog.wasShown = true;
   };
   const cancel = (event) => event.target.closest("dialog").close();
-  return h("dialog", { key: dialog.key, "aria-labelledby": "dialog-title", onclose, after },
-    h("form", { onsubmit: (event) => submit(dialog, event) },
+  return h(
+    "dialog",
+    { key: dialog.key, "aria-labelledby": "dialog-title", onclose, after },
+    h(
+      "form",
+      { onsubmit: (event) => submit(dialog, event) },
       h("h2", { id: "dialog-title" }, dialog.title),
       h("div.body", dialog.body()),
       h("div.error", { role: "alert" }, dialog.error && notice("bad", dialog.error)),
-      h("footer",
+      h(
+        "footer",
         h("button", { type: "button", onclick: cancel }, dialog.submit ? "Cancel" : "Close"),
         dialog.submit &&
-          h("button.primary", { class: dialog.danger && "danger", "aria-disabled": String(dialog.busy) }, dialog.verb))));
+          h("button.primary", { class: dialog.danger && "danger", "aria-disabled": String(dialog.busy) }, dialog.verb),
+      ),
+    ),
+  );
 }
 
 export function overlays() {
   const renderToast = (item) =>
-    h("div.toast", { key: item.key, class: item.warnings.length ? "warn" : "ok" },
+    h(
+      "div.toast",
+      { key: item.key, class: item.warnings.length ? "warn" : "ok" },
       icon(item.warnings.length ? "alert" : "check"),
-      h("div", h("strong", item.text), item.warnings.map((warning) => h("p", warning))),
-      h("button.plain", { "aria-label": "Dismiss", onclick: () => dismiss(item) }, "×"));
+      h(
+        "div",
+        h("strong", item.text),
+        item.warnings.map((warning) => h("p", warning)),
+      ),
+      h("button.plain", { "aria-label": "Dismiss", onclick: () => dismiss(item) }, "×"),
+    );
   return [current && renderDialog(current), h("div.toasts", { role: "status" }, toasts.map(renderToast))];
 }

@@ -84,7 +84,8 @@ function update(node, child) {
 
 function setAttribute(node, name, value) {
   if (name.startsWith("on")) node[name] = value ?? null;
-  else if (name === "value") node.defaultValue = value; // typing overrides it, and keeps the caret in place
+  else if (name === "value")
+    node.defaultValue = value; // typing overrides it, and keeps the caret in place
   else if (name === "style") Object.assign(node.style, value);
   else if (value === false || value === null || value === undefined) node.removeAttribute(name);
   else node.setAttribute(name, value === true ? "" : printable(String(value)));

@@ -22,7 +22,11 @@ export const clock = (date) => date.toTimeString().slice(0, 8);
 
 export function ago(date) {
   const seconds = (Date.now() + store.clockOffset - date) / 1000;
-  for (const [unit, size] of [["d", 86400], ["h", 3600], ["min", 60]]) {
+  for (const [unit, size] of [
+    ["d", 86400],
+    ["h", 3600],
+    ["min", 60],
+  ]) {
     if (seconds >= size) return `${Math.floor(seconds / size)} ${unit} ago`;
   }
   return seconds < 5 ? "just now" : `${Math.floor(seconds)} s ago`;

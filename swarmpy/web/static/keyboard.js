@@ -8,13 +8,14 @@ export function showShortcuts(sections) {
   const row = (text, ...keys) => [text, keys.map((key) => h("kbd", key))];
   openDialog({
     title: "Keyboard shortcuts",
-    body: () => facts([
-      ...sections.map((section) => row(section.title, "g", section.key)),
-      row("Filter", "/"),
-      row("Next, previous row", "j", "k"),
-      row("Open the row", "Enter"),
-      row("Close, clear", "Esc"),
-    ]),
+    body: () =>
+      facts([
+        ...sections.map((section) => row(section.title, "g", section.key)),
+        row("Filter", "/"),
+        row("Next, previous row", "j", "k"),
+        row("Open the row", "Enter"),
+        row("Close, clear", "Esc"),
+      ]),
   });
 }
 

@@ -25,7 +25,10 @@ export function eventDetails({ type, attributes }) {
     const name = key.slice(0, -".new".length);
     return `${NAMES[name] ?? name}: ${[attributes[`${name}.old`], value].filter(Boolean).map(withoutDigest).join(" → ")}`;
   };
-  return Object.entries(attributes).filter(([key]) => !/\.(old|id)$/.test(key)).map(describe).join(", ");
+  return Object.entries(attributes)
+    .filter(([key]) => !/\.(old|id)$/.test(key))
+    .map(describe)
+    .join(", ");
 }
 
 function eventTime(event) {
@@ -45,11 +48,14 @@ export function eventsView() {
   const listing = new Listing("events");
   return () => [
     pageHeader({ title: "Events", actions: listing.filterBox() }),
-    h("div.card", listing.table(store.events, {
-      columns: COLUMNS,
-      key: (event) => event.number,
-      text: (event) => [eventTitle(event), event.name, eventDetails(event)],
-      whenEmpty: empty("events", "No recent events", "Changes to nodes, services, networks and secrets appear here."),
-    })),
+    h(
+      "div.card",
+      listing.table(store.events, {
+        columns: COLUMNS,
+        key: (event) => event.number,
+        text: (event) => [eventTitle(event), event.name, eventDetails(event)],
+        whenEmpty: empty("events", "No recent events", "Changes to nodes, services, networks and secrets appear here."),
+      }),
+    ),
   ];
 }

@@ -8,9 +8,28 @@ const MAX_ROWS = 100;
 
 function table(titles, rows, cells) {
   return [
-    h("div.scroll", h("table",
-      h("thead", h("tr", titles.map((title) => h("th", { scope: "col" }, title)))),
-      h("tbody", rows.slice(0, MAX_ROWS).map((row) => h("tr", cells(row).map((cell) => h("td", [cell || none()]))))))),
+    h(
+      "div.scroll",
+      h(
+        "table",
+        h(
+          "thead",
+          h(
+            "tr",
+            titles.map((title) => h("th", { scope: "col" }, title)),
+          ),
+        ),
+        h(
+          "tbody",
+          rows.slice(0, MAX_ROWS).map((row) =>
+            h(
+              "tr",
+              cells(row).map((cell) => h("td", [cell || none()])),
+            ),
+          ),
+        ),
+      ),
+    ),
     rows.length > MAX_ROWS && h("footer", muted(`${number(rows.length - MAX_ROWS)} more`)),
   ];
 }
@@ -27,14 +46,22 @@ export function explainPanel({ summary, smallest_change: change, notes, nodes, t
     task.name.replace(`.${task.id}`, ""),
     capitalize(task.state),
     task.node,
-    (task.waits.join("; ") || task.err) + (task.until > at ? ` (for ${Math.ceil((task.until - at) / 1e9)} s more)` : ""),
+    (task.waits.join("; ") || task.err) +
+      (task.until > at ? ` (for ${Math.ceil((task.until - at) / 1e9)} s more)` : ""),
   ];
   return [
-    card("Summary", null, h("div.padded",
-      h("p", capitalize(summary)),
-      change && h("p", h("strong", "Smallest change: "), change),
-      notes.map((note) => h("p.muted", capitalize(note))))),
+    card(
+      "Summary",
+      null,
+      h(
+        "div.padded",
+        h("p", capitalize(summary)),
+        change && h("p", h("strong", "Smallest change: "), change),
+        notes.map((note) => h("p.muted", capitalize(note))),
+      ),
+    ),
     waiting.length > 0 && card("Tasks", null, table(["Task", "State", "Node", "Details"], waiting, taskCells)),
-    nodes.length > 0 && card("Where another task fits", null, table(["Node", "Fits", "Reason", "Suggested change"], nodes, nodeCells)),
+    nodes.length > 0 &&
+      card("Where another task fits", null, table(["Node", "Fits", "Reason", "Suggested change"], nodes, nodeCells)),
   ];
 }

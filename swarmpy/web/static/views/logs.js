@@ -54,7 +54,10 @@ export class LogPanel {
       // A stream begins with an empty batch, and then repeats the recent lines.
       const kept = lines.length ? this.#lines : [];
       const added = lines.map((line) => ({
-        ...line, key: this.#serial++, at: toDate(line.time), text: line.text.replace(COLOUR_CODES, ""),
+        ...line,
+        key: this.#serial++,
+        at: toDate(line.time),
+        text: line.text.replace(COLOUR_CODES, ""),
       }));
       this.#lines = [...kept, ...added].sort((a, b) => a.at - b.at).slice(-MAX_LINES);
       this.#isConnected = true;
@@ -74,17 +77,24 @@ export class LogPanel {
     const name = store.services.get(this.id).name;
     const taskName = (line) => (slots.get(line.task) ? `${name}.${slots.get(line.task)}` : line.task.slice(0, 12));
     const nodeName = (line) => store.nodes.get(line.node)?.name ?? "";
-    const lines = this.#listing.filter(this.#frozen ?? this.#lines, (line) => [line.text, nodeName(line), taskName(line)]);
+    const lines = this.#listing.filter(this.#frozen ?? this.#lines, (line) => [
+      line.text,
+      nodeName(line),
+      taskName(line),
+    ]);
     if (!lines.length) return this.#listing.noMatch();
     const row = (line) => {
       const task = taskName(line);
       if (line.taskName === task) return line.element;
       line.taskName = task;
-      return (line.element = h("div.line", { key: line.key, class: line.stderr && "stderr" },
+      return (line.element = h(
+        "div.line",
+        { key: line.key, class: line.stderr && "stderr" },
         h("time", { title: line.time }, line.time && clock(line.at)),
         h("span.source", nodeName(line)),
         h("span.source.task", task),
-        h("span.text", line.text)));
+        h("span.text", line.text),
+      ));
     };
     const onscroll = ({ target }) => {
       if (target.scrollHeight - target.scrollTop - target.clientHeight > 40) this.#setFollowing(false);
@@ -92,17 +102,28 @@ export class LogPanel {
     const after = (element) => {
       if (!this.#frozen) element.scrollTop = element.scrollHeight;
     };
-    return h("div.log", { role: "log", "aria-live": "off", "aria-label": "Log lines", tabindex: 0, onscroll, after }, lines.map(row));
+    return h(
+      "div.log",
+      { role: "log", "aria-live": "off", "aria-label": "Log lines", tabindex: 0, onscroll, after },
+      lines.map(row),
+    );
   }
 
   render(tasks) {
     const nodes = new Set(where("tasks", "service", this.id).map((task) => store.nodes.get(task.node)));
     const silent = [...nodes].filter((node) => node && node.state !== "ready");
-    const toggle = h("button", { onclick: () => this.#setFollowing(Boolean(this.#frozen)) }, this.#frozen ? "Follow" : "Pause");
+    const toggle = h(
+      "button",
+      { onclick: () => this.#setFollowing(Boolean(this.#frozen)) },
+      this.#frozen ? "Follow" : "Pause",
+    );
     return [
       this.#error && notice("warn", `${this.#error}. Reconnecting…`),
       silent.length > 0 &&
-        notice("warn", `Lines may be missing from ${silent.map((node) => `${node.name} (${nodeStatus(node).label.toLowerCase()})`).join(", ")}.`),
+        notice(
+          "warn",
+          `Lines may be missing from ${silent.map((node) => `${node.name} (${nodeStatus(node).label.toLowerCase()})`).join(", ")}.`,
+        ),
       card("Logs", h("div.actions", this.#listing.filterBox(), toggle), this.#output(tasks)),
     ];
   }

@@ -10,7 +10,12 @@ const members = (network) => sorted("services").filter((service) => network.id i
 
 function memberLinks(network) {
   const title = (service) => service.networks[network.id] && `Virtual IP ${service.networks[network.id]}`;
-  return inline(members(network).map((service) => h("a", { href: `#/services/${service.id}`, title: title(service) }, service.name)), 4);
+  return inline(
+    members(network).map((service) =>
+      h("a", { href: `#/services/${service.id}`, title: title(service) }, service.name),
+    ),
+    4,
+  );
 }
 
 const COLUMNS = [
@@ -26,10 +31,25 @@ export function networksView() {
   const listing = new Listing("networks");
   return () => [
     pageHeader({ title: "Networks", actions: listing.filterBox() }),
-    h("div.card", listing.table(sorted("networks"), {
-      columns: COLUMNS,
-      text: (network) => [network.name, network.stack, network.subnets, network.flags, members(network).map((service) => service.name)],
-      whenEmpty: empty("networks", "No overlay networks", "Create one with ", h("code", "swarmpy network create"), "."),
-    })),
+    h(
+      "div.card",
+      listing.table(sorted("networks"), {
+        columns: COLUMNS,
+        text: (network) => [
+          network.name,
+          network.stack,
+          network.subnets,
+          network.flags,
+          members(network).map((service) => service.name),
+        ],
+        whenEmpty: empty(
+          "networks",
+          "No overlay networks",
+          "Create one with ",
+          h("code", "swarmpy network create"),
+          ".",
+        ),
+      }),
+    ),
   ];
 }

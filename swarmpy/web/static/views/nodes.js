@@ -1,7 +1,22 @@
 // All nodes with their tasks as tiles, and the page of one node.
 
 import { nodeActions } from "../actions.js";
-import { badge, card, empty, facts, inline, link, Listing, meter, mono, muted, notice, pageHeader, tag, time } from "../components.js";
+import {
+  badge,
+  card,
+  empty,
+  facts,
+  inline,
+  link,
+  Listing,
+  meter,
+  mono,
+  muted,
+  notice,
+  pageHeader,
+  tag,
+  time,
+} from "../components.js";
 import { h } from "../dom.js";
 import { bytes, capitalize, count, rounded, sum } from "../format.js";
 import { nodeStatus, severity, taskStatus } from "../health.js";
@@ -15,9 +30,11 @@ const cpus = (nanoCpus) => rounded(nanoCpus / 1e9);
 function reservations(node, tasks) {
   const row = (label, field, format) => {
     const reserved = sum(tasks, (task) => task[field]);
-    return h("div",
+    return h(
+      "div",
       h("div.split", muted(label), h("span", `${format(reserved)} / ${format(node[field])}`)),
-      meter(node[field], [reserved > 0.9 * node[field] ? "warn" : "accent", reserved]));
+      meter(node[field], [reserved > 0.9 * node[field] ? "warn" : "accent", reserved]),
+    );
   };
   return h("div.reservations", row("CPUs reserved", "nano_cpus", cpus), row("Memory reserved", "memory_bytes", bytes));
 }
@@ -26,15 +43,29 @@ export function nodesView() {
   const listing = new Listing("nodes", 24);
   const nodeCard = (node) => {
     const tasks = where("tasks", "node", node.id);
-    return h("section.card.node", { key: node.id, "aria-label": node.name, "data-item": true, tabindex: -1 },
-      h("header",
-        h("div.grow", h("h2", link("nodes", node.id)), h("p", `${roleOf(node)} · ${node.address} · ${count(tasks.length, "task")}`)),
-        badge(nodeStatus(node))),
+    return h(
+      "section.card.node",
+      { key: node.id, "aria-label": node.name, "data-item": true, tabindex: -1 },
+      h(
+        "header",
+        h(
+          "div.grow",
+          h("h2", link("nodes", node.id)),
+          h("p", `${roleOf(node)} · ${node.address} · ${count(tasks.length, "task")}`),
+        ),
+        badge(nodeStatus(node)),
+      ),
       tiles(tasks),
-      reservations(node, tasks));
+      reservations(node, tasks),
+    );
   };
   const text = (node) => [
-    node.name, node.address, node.role, node.manager, nodeStatus(node).label, labelsOf(node),
+    node.name,
+    node.address,
+    node.role,
+    node.manager,
+    nodeStatus(node).label,
+    labelsOf(node),
     where("tasks", "node", node.id).map((task) => task.name),
   ];
   return () => {
@@ -47,10 +78,24 @@ export function nodesView() {
 }
 
 const TASK_COLUMNS = [
-  { title: "Task", cell: (task) => h("a", { href: `#/services/${task.service}` }, task.name), sort: (task) => task.name },
+  {
+    title: "Task",
+    cell: (task) => h("a", { href: `#/services/${task.service}` }, task.name),
+    sort: (task) => task.name,
+  },
   { title: "Status", cell: (task) => badge(taskStatus(task)), sort: (task) => severity(taskStatus(task)) },
-  { title: "CPUs reserved", cell: (task) => cpus(task.nano_cpus ?? 0), sort: (task) => task.nano_cpus ?? 0, wide: true },
-  { title: "Memory reserved", cell: (task) => bytes(task.memory_bytes ?? 0), sort: (task) => task.memory_bytes ?? 0, wide: true },
+  {
+    title: "CPUs reserved",
+    cell: (task) => cpus(task.nano_cpus ?? 0),
+    sort: (task) => task.nano_cpus ?? 0,
+    wide: true,
+  },
+  {
+    title: "Memory reserved",
+    cell: (task) => bytes(task.memory_bytes ?? 0),
+    sort: (task) => task.memory_bytes ?? 0,
+    wide: true,
+  },
   { title: "ID", cell: (task) => muted(mono(task.id.slice(0, 12))), wide: true },
 ];
 
@@ -71,16 +116,36 @@ export function nodeView({ id }) {
       ["Labels", inline(labelsOf(node).map(tag), Infinity)],
     ]);
     return [
-      pageHeader({ title: node.name, parent: "nodes", status, subtitle: `${roleOf(node)} · ${node.address}`, actions: nodeActions(node) }),
+      pageHeader({
+        title: node.name,
+        parent: "nodes",
+        status,
+        subtitle: `${roleOf(node)} · ${node.address}`,
+        actions: nodeActions(node),
+      }),
       status.detail && notice(status.tone, capitalize(status.detail)),
-      h("div.columns",
+      h(
+        "div.columns",
         card("Details", null, details),
-        h("div.node", card("Allocation", muted(count(tasks.length, "task")), tiles(tasks, { limit: 500 }), reservations(node, tasks)))),
-      card("Tasks", listing.filterBox(), listing.table(tasks, {
-        columns: TASK_COLUMNS,
-        text: (task) => [task.name, task.id, taskStatus(task).label],
-        whenEmpty: empty("services", "No tasks on this node"),
-      })),
+        h(
+          "div.node",
+          card(
+            "Allocation",
+            muted(count(tasks.length, "task")),
+            tiles(tasks, { limit: 500 }),
+            reservations(node, tasks),
+          ),
+        ),
+      ),
+      card(
+        "Tasks",
+        listing.filterBox(),
+        listing.table(tasks, {
+          columns: TASK_COLUMNS,
+          text: (task) => [task.name, task.id, taskStatus(task).label],
+          whenEmpty: empty("services", "No tasks on this node"),
+        }),
+      ),
     ];
   };
 }

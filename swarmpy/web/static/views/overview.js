@@ -18,10 +18,25 @@ const more = (path, text) => h("a.more", { href: `#/${path}` }, text);
 function quorumStat() {
   const { managers, reachable, needed, margin, lost } = quorum();
   const tone = (node) => (lost ? "idle" : node.manager === "unreachable" ? "bad" : margin ? "ok" : "warn");
-  const members = h("span.members", managers.map((node) => h("span", { class: tone(node), title: `${node.name}: ${node.manager}` })));
-  if (lost) return stat("Quorum margin", "Lost", "", members, h("p", `${needed} of ${count(managers.length, "manager")} needed`));
-  return stat("Quorum margin", String(margin), `${margin === 1 ? "manager" : "managers"} can fail`, members,
-    h("p", `${reachable} of ${managers.length} reachable, ${needed} needed`));
+  const members = h(
+    "span.members",
+    managers.map((node) => h("span", { class: tone(node), title: `${node.name}: ${node.manager}` })),
+  );
+  if (lost)
+    return stat(
+      "Quorum margin",
+      "Lost",
+      "",
+      members,
+      h("p", `${needed} of ${count(managers.length, "manager")} needed`),
+    );
+  return stat(
+    "Quorum margin",
+    String(margin),
+    `${margin === 1 ? "manager" : "managers"} can fail`,
+    members,
+    h("p", `${reachable} of ${managers.length} reachable, ${needed} needed`),
+  );
 }
 
 function totals() {
@@ -35,23 +50,45 @@ function totals() {
   const desired = sum(services, (service) => service.total - service.finished);
   const running = sum(services, (service) => Math.min(service.running, service.total));
   const capacity = `${rounded(sum(ready, (node) => node.nano_cpus) / 1e9)} CPUs, ${bytes(sum(ready, (node) => node.memory_bytes))} of memory`;
-  const attention = [failing && `${number(failing)} with problems`, busy && `${number(busy)} in progress`].filter(Boolean);
-  return h("div.stats",
+  const attention = [failing && `${number(failing)} with problems`, busy && `${number(busy)} in progress`].filter(
+    Boolean,
+  );
+  return h(
+    "div.stats",
     quorumStat(),
-    stat("Nodes", number(ready.length), `of ${number(nodes.length)} ready`,
-      meter(nodes.length, ["ok", ready.length], ["bad", nodes.length - ready.length]), h("p", capacity)),
-    stat("Services", number(healthy), `of ${number(statuses.length)} healthy`,
-      meter(statuses.length, ["ok", healthy], ["busy", busy], ["bad", failing]), h("p", attention.join(", ") || "None in progress")),
-    stat("Tasks", number(running), `of ${number(desired)} running`,
-      meter(desired, ["ok", running]), h("p", running < desired ? `${number(desired - running)} missing` : "None missing")));
+    stat(
+      "Nodes",
+      number(ready.length),
+      `of ${number(nodes.length)} ready`,
+      meter(nodes.length, ["ok", ready.length], ["bad", nodes.length - ready.length]),
+      h("p", capacity),
+    ),
+    stat(
+      "Services",
+      number(healthy),
+      `of ${number(statuses.length)} healthy`,
+      meter(statuses.length, ["ok", healthy], ["busy", busy], ["bad", failing]),
+      h("p", attention.join(", ") || "None in progress"),
+    ),
+    stat(
+      "Tasks",
+      number(running),
+      `of ${number(desired)} running`,
+      meter(desired, ["ok", running]),
+      h("p", running < desired ? `${number(desired - running)} missing` : "None missing"),
+    ),
+  );
 }
 
 function problemsCard(listing) {
   const [shown, pager] = listing.paginate(problems());
   const row = (problem) =>
-    h("li", { key: problem.href, "data-item": true, tabindex: -1 },
+    h(
+      "li",
+      { key: problem.href, "data-item": true, tabindex: -1 },
       h("div.grow", h("a", { href: problem.href }, problem.name), problem.detail && h("p", capitalize(problem.detail))),
-      badge(problem));
+      badge(problem),
+    );
   const allClear = h("div.ok", empty("check", "No problems", "Failing services and unreachable nodes appear here."));
   return card("Problems", null, shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
 }
@@ -59,35 +96,60 @@ function problemsCard(listing) {
 function rolloutsCard() {
   const services = sorted("services").filter(isRollingOut);
   const row = (service) =>
-    h("li", { key: service.id, "data-item": true, tabindex: -1 },
-      h("div.grow",
+    h(
+      "li",
+      { key: service.id, "data-item": true, tabindex: -1 },
+      h(
+        "div.grow",
         h("div.split", link("services", service.id), muted(`${service.current} of ${service.total} updated`)),
-        rolloutMeter(service)));
-  return services.length > 0 &&
-    card("Rollouts", services.length > MAX_ROWS && more("services", `${number(services.length - MAX_ROWS)} more`),
-      h("ul.rows", services.slice(0, MAX_ROWS).map(row)));
+        rolloutMeter(service),
+      ),
+    );
+  return (
+    services.length > 0 &&
+    card(
+      "Rollouts",
+      services.length > MAX_ROWS && more("services", `${number(services.length - MAX_ROWS)} more`),
+      h("ul.rows", services.slice(0, MAX_ROWS).map(row)),
+    )
+  );
 }
 
 function nodesCard() {
   let nodes = sorted("nodes");
   const hidden = nodes.length - MAX_NODES;
-  if (hidden > 0) nodes = nodes.toSorted((a, b) => severity(nodeStatus(a)) - severity(nodeStatus(b))).slice(0, MAX_NODES);
+  if (hidden > 0)
+    nodes = nodes.toSorted((a, b) => severity(nodeStatus(a)) - severity(nodeStatus(b))).slice(0, MAX_NODES);
   const row = (node) =>
-    h("li.placement", { key: node.id, "data-item": true, tabindex: -1 },
+    h(
+      "li.placement",
+      { key: node.id, "data-item": true, tabindex: -1 },
       h("div.name", link("nodes", node.id), h("p", roleOf(node))),
       tiles(where("tasks", "node", node.id), { limit: 36 }),
-      badge(nodeStatus(node)));
-  return card("Tasks by node", hidden > 0 && more("nodes", `${number(hidden)} more`), h("ul.rows", nodes.map(row)), h("footer", legend()));
+      badge(nodeStatus(node)),
+    );
+  return card(
+    "Tasks by node",
+    hidden > 0 && more("nodes", `${number(hidden)} more`),
+    h("ul.rows", nodes.map(row)),
+    h("footer", legend()),
+  );
 }
 
 function eventsCard() {
   const row = (event) =>
-    h("li.event", { key: event.number },
+    h(
+      "li.event",
+      { key: event.number },
       h("div.name", eventSubject(event)),
       h("p.grow", eventDetails(event) || eventTitle(event)),
-      muted(time(event.at)));
-  return card("Recent events", more("events", "All events"),
-    store.events.length ? h("ul.rows", store.events.slice(0, 4).map(row)) : empty("events", "No recent events"));
+      muted(time(event.at)),
+    );
+  return card(
+    "Recent events",
+    more("events", "All events"),
+    store.events.length ? h("ul.rows", store.events.slice(0, 4).map(row)) : empty("events", "No recent events"),
+  );
 }
 
 export function overviewView() {

@@ -9,7 +9,8 @@ const COLUMNS = [
   { title: "Kind", cell: (file) => muted(file.kind), sort: (file) => file.kind },
   {
     title: "Used by",
-    cell: (file) => (file.users.length ? inline(file.users.map((service) => link("services", service.id))) : muted("Unused")),
+    cell: (file) =>
+      file.users.length ? inline(file.users.map((service) => link("services", service.id))) : muted("Unused"),
     sort: (file) => file.users.length,
   },
   { title: "Stack", cell: (file) => stackLink(file.stack), sort: (file) => file.stack, wide: true },
@@ -23,11 +24,29 @@ const files = (table, kind) =>
 export function secretsView() {
   const listing = new Listing("secrets");
   return () => [
-    pageHeader({ title: "Secrets and configs", subtitle: "Their content is never shown.", actions: listing.filterBox() }),
-    h("div.card", listing.table([...files("secrets", "secret"), ...files("configs", "config")], {
-      columns: COLUMNS,
-      text: (file) => [file.name, file.kind, file.stack, file.users.length ? file.users.map((service) => service.name) : "unused"],
-      whenEmpty: empty("secrets", "No secrets or configs", "Create one with ", h("code", "swarmpy secret create"), "."),
-    })),
+    pageHeader({
+      title: "Secrets and configs",
+      subtitle: "Their content is never shown.",
+      actions: listing.filterBox(),
+    }),
+    h(
+      "div.card",
+      listing.table([...files("secrets", "secret"), ...files("configs", "config")], {
+        columns: COLUMNS,
+        text: (file) => [
+          file.name,
+          file.kind,
+          file.stack,
+          file.users.length ? file.users.map((service) => service.name) : "unused",
+        ],
+        whenEmpty: empty(
+          "secrets",
+          "No secrets or configs",
+          "Create one with ",
+          h("code", "swarmpy secret create"),
+          ".",
+        ),
+      }),
+    ),
   ];
 }

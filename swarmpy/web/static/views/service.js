@@ -1,7 +1,21 @@
 // The page of one service: its rollout, usage and task history, with tabs for placement, logs and settings.
 
 import { serviceActions } from "../actions.js";
-import { badge, card, empty, link, Listing, loading, mono, muted, none, notice, pageHeader, stackLink, time } from "../components.js";
+import {
+  badge,
+  card,
+  empty,
+  link,
+  Listing,
+  loading,
+  mono,
+  muted,
+  none,
+  notice,
+  pageHeader,
+  stackLink,
+  time,
+} from "../components.js";
 import { h } from "../dom.js";
 import { capitalize, count, number, toDate, withoutDigest } from "../format.js";
 import { serviceStatus, severity, taskStatus } from "../health.js";
@@ -20,18 +34,25 @@ function rolloutCard(service) {
   const [value, unit] = service.job ? [service.completed, "completed"] : [current, "running the current spec"];
   const outdated = !service.job && running > current && `${count(running - current, "task")} on a previous spec`;
   const tasks = where("tasks", "service", service.id).filter((task) => taskStatus(task).label !== "Lost");
-  return card("Rollout", muted("Changed ", time(service.updated_at)),
-    h("div.padded",
+  return card(
+    "Rollout",
+    muted("Changed ", time(service.updated_at)),
+    h(
+      "div.padded",
       h("p.figure", h("strong", number(value)), muted(` of ${number(total)} ${unit}`)),
       rolloutMeter(service),
       tiles(tasks, { limit: 100, named: false }),
       outdated && h("p.muted", outdated),
-      update && h("p.muted", capitalize(update.message || update.state.replace("_", " ")))));
+      update && h("p.muted", capitalize(update.message || update.state.replace("_", " "))),
+    ),
+  );
 }
 
 function outcome(task) {
   if (task.error) return h("span.error-text", task.error);
-  return ["complete", "shutdown"].includes(task.state) && task.exit_code !== null ? muted(`exit code ${task.exit_code}`) : none();
+  return ["complete", "shutdown"].includes(task.state) && task.exit_code !== null
+    ? muted(`exit code ${task.exit_code}`)
+    : none();
 }
 
 function historyTable(listing, service, tasks) {
@@ -39,18 +60,25 @@ function historyTable(listing, service, tasks) {
   const name = (task) => (task.slot ? `${service.name}.${task.slot}` : service.name);
   const slotOrder = (a, b) => a.slot - b.slot || (a.slot ? 0 : nodeName(a).localeCompare(nodeName(b)));
   const isPast = (task) => task.desired === "shutdown" || task.desired === "remove";
-  return listing.table(tasks.toSorted((a, b) => slotOrder(a, b) || toDate(b.created_at) - toDate(a.created_at)), {
-    columns: [
-      { title: "Task", cell: (task) => h("span.task", { class: isPast(task) && "past", title: task.id }, name(task)), sort: name },
-      { title: "Status", cell: (task) => badge(taskStatus(task)), sort: (task) => severity(taskStatus(task)) },
-      { title: "Node", cell: (task) => link("nodes", task.node), sort: nodeName },
-      { title: "Image", cell: (task) => mono(withoutDigest(task.image)), wide: true },
-      { title: "Since", cell: (task) => muted(time(task.since)), sort: (task) => -toDate(task.since), wide: true },
-      { title: "Outcome", cell: outcome },
-    ],
-    text: (task) => [name(task), task.id, taskStatus(task).label, nodeName(task), task.image, task.error],
-    whenEmpty: empty("services", "No tasks"),
-  });
+  return listing.table(
+    tasks.toSorted((a, b) => slotOrder(a, b) || toDate(b.created_at) - toDate(a.created_at)),
+    {
+      columns: [
+        {
+          title: "Task",
+          cell: (task) => h("span.task", { class: isPast(task) && "past", title: task.id }, name(task)),
+          sort: name,
+        },
+        { title: "Status", cell: (task) => badge(taskStatus(task)), sort: (task) => severity(taskStatus(task)) },
+        { title: "Node", cell: (task) => link("nodes", task.node), sort: nodeName },
+        { title: "Image", cell: (task) => mono(withoutDigest(task.image)), wide: true },
+        { title: "Since", cell: (task) => muted(time(task.since)), sort: (task) => -toDate(task.since), wide: true },
+        { title: "Outcome", cell: outcome },
+      ],
+      text: (task) => [name(task), task.id, taskStatus(task).label, nodeName(task), task.image, task.error],
+      whenEmpty: empty("services", "No tasks"),
+    },
+  );
 }
 
 export function serviceView({ id, signal }) {
@@ -75,9 +103,15 @@ export function serviceView({ id, signal }) {
     logs.setActive(Boolean(service) && tab === "logs");
     if (!service) return empty("services", "No such service", "It may have been removed.");
     const status = serviceStatus(service);
-    const about = [mono(withoutDigest(service.image)), service.mode, service.stack && stackLink(service.stack), ...portsOf(service).slice(0, 4)];
+    const about = [
+      mono(withoutDigest(service.image)),
+      service.mode,
+      service.stack && stackLink(service.stack),
+      ...portsOf(service).slice(0, 4),
+    ];
     const subtitle = about.filter(Boolean).map((part, index) => [index > 0 && " · ", part]);
-    const tabLink = ([name, title]) => h("a", { href: `#/services/${id}/${name}`, "aria-current": name === tab && "page" }, title);
+    const tabLink = ([name, title]) =>
+      h("a", { href: `#/services/${id}/${name}`, "aria-current": name === tab && "page" }, title);
     return [
       pageHeader({ title: service.name, parent: "services", status, subtitle, actions: serviceActions(service) }),
       status.detail && notice(status.tone, capitalize(status.detail)),

@@ -7,39 +7,81 @@ import { serviceStatus, severity } from "../health.js";
 import { sorted } from "../store.js";
 
 export const portsOf = (service) =>
-  service.ports.map(([published, target, protocol]) => `${published || "*"}→${target}${protocol === "tcp" ? "" : `/${protocol}`}`);
+  service.ports.map(
+    ([published, target, protocol]) => `${published || "*"}→${target}${protocol === "tcp" ? "" : `/${protocol}`}`,
+  );
 
 export function rolloutMeter(service) {
   if (service.job) return meter(service.total, ["ok", service.completed], ["busy", service.running]);
-  return meter(Math.max(service.total, service.running), ["ok", service.current], ["ok outdated", service.running - service.current]);
+  return meter(
+    Math.max(service.total, service.running),
+    ["ok", service.current],
+    ["ok outdated", service.running - service.current],
+  );
 }
 
 const done = (service) => (service.job ? service.completed : service.running);
 
 const COLUMNS = [
   { title: "Service", cell: (service) => link("services", service.id), sort: (service) => service.name },
-  { title: "Status", cell: (service) => badge(serviceStatus(service)), sort: (service) => severity(serviceStatus(service)) },
+  {
+    title: "Status",
+    cell: (service) => badge(serviceStatus(service)),
+    sort: (service) => severity(serviceStatus(service)),
+  },
   {
     title: "Tasks",
-    cell: (service) => h("span.replicas", h("span", `${number(done(service))}/${number(service.total)}`), rolloutMeter(service)),
+    cell: (service) =>
+      h("span.replicas", h("span", `${number(done(service))}/${number(service.total)}`), rolloutMeter(service)),
     sort: (service) => service.total,
   },
   { title: "Stack", cell: (service) => stackLink(service.stack), sort: (service) => service.stack, wide: true },
   { title: "Mode", cell: (service) => muted(service.mode), sort: (service) => service.mode, wide: true },
-  { title: "Image", cell: (service) => mono(withoutDigest(service.image)), sort: (service) => service.image, wide: true },
-  { title: "Ports", cell: (service) => inline(portsOf(service).map((port) => mono(port)), 2), wide: true },
-  { title: "Updated", cell: (service) => muted(time(service.updated_at)), sort: (service) => -service.updated_at, wide: true },
+  {
+    title: "Image",
+    cell: (service) => mono(withoutDigest(service.image)),
+    sort: (service) => service.image,
+    wide: true,
+  },
+  {
+    title: "Ports",
+    cell: (service) =>
+      inline(
+        portsOf(service).map((port) => mono(port)),
+        2,
+      ),
+    wide: true,
+  },
+  {
+    title: "Updated",
+    cell: (service) => muted(time(service.updated_at)),
+    sort: (service) => -service.updated_at,
+    wide: true,
+  },
 ];
 
 export function servicesTable(listing, services) {
-  return h("div.card", listing.table(services, {
-    columns: COLUMNS,
-    text: (service) => [service.name, service.stack, withoutDigest(service.image), service.mode, serviceStatus(service).label, portsOf(service)],
-    whenEmpty: empty("services", "No services yet", "Create one with ", h("code", "swarmpy service create"), "."),
-  }));
+  return h(
+    "div.card",
+    listing.table(services, {
+      columns: COLUMNS,
+      text: (service) => [
+        service.name,
+        service.stack,
+        withoutDigest(service.image),
+        service.mode,
+        serviceStatus(service).label,
+        portsOf(service),
+      ],
+      whenEmpty: empty("services", "No services yet", "Create one with ", h("code", "swarmpy service create"), "."),
+    }),
+  );
 }
 
 export function servicesView() {
   const listing = new Listing("services");
-  return () => [pageHeader({ title: "Services", actions: listing.filterBox() }), servicesTable(listing, sorted("services"))];
+  return () => [
+    pageHeader({ title: "Services", actions: listing.filterBox() }),
+    servicesTable(listing, sorted("services")),
+  ];
 }

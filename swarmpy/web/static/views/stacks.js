@@ -26,23 +26,45 @@ const COLUMNS = [
   { title: "Status", cell: (stack) => badge(stack.status), sort: (stack) => severity(stack.status) },
   {
     title: "Tasks",
-    cell: (stack) => h("span.replicas", h("span", `${number(stack.running)}/${number(stack.total)}`), meter(stack.total, ["ok", stack.running])),
+    cell: (stack) =>
+      h(
+        "span.replicas",
+        h("span", `${number(stack.running)}/${number(stack.total)}`),
+        meter(stack.total, ["ok", stack.running]),
+      ),
     sort: (stack) => stack.total,
   },
-  { title: "Services", cell: (stack) => inline(stack.services.map((service) => link("services", service.id))), wide: true },
+  {
+    title: "Services",
+    cell: (stack) => inline(stack.services.map((service) => link("services", service.id))),
+    wide: true,
+  },
 ];
 
 export function stacksView() {
   const listing = new Listing("stacks");
   return () => {
-    const names = new Set(sorted("services").map((service) => service.stack).filter(Boolean));
+    const names = new Set(
+      sorted("services")
+        .map((service) => service.stack)
+        .filter(Boolean),
+    );
     return [
       pageHeader({ title: "Stacks", actions: listing.filterBox() }),
-      h("div.card", listing.table([...names].map(stackNamed).sort(byName), {
-        columns: COLUMNS,
-        text: (stack) => [stack.name, stack.status.label, stack.services.map((service) => service.name)],
-        whenEmpty: empty("stacks", "No stacks yet", "Deploy a Compose file with ", h("code", "swarmpy stack deploy"), "."),
-      })),
+      h(
+        "div.card",
+        listing.table([...names].map(stackNamed).sort(byName), {
+          columns: COLUMNS,
+          text: (stack) => [stack.name, stack.status.label, stack.services.map((service) => service.name)],
+          whenEmpty: empty(
+            "stacks",
+            "No stacks yet",
+            "Deploy a Compose file with ",
+            h("code", "swarmpy stack deploy"),
+            ".",
+          ),
+        }),
+      ),
     ];
   };
 }
@@ -53,6 +75,9 @@ export function stackView({ id }) {
     const { services, status, running, total } = stackNamed(id);
     if (!services.length) return empty("stacks", "No such stack", "It may have been removed.");
     const subtitle = `${count(services.length, "service")} · ${number(running)} of ${count(total, "task")} running`;
-    return [pageHeader({ title: id, parent: "stacks", status, subtitle, actions: listing.filterBox() }), servicesTable(listing, services)];
+    return [
+      pageHeader({ title: id, parent: "stacks", status, subtitle, actions: listing.filterBox() }),
+      servicesTable(listing, services),
+    ];
   };
 }

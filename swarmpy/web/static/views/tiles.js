@@ -19,12 +19,18 @@ export function tiles(tasks, { limit = 120, named = tasks.length <= MAX_NAMED } 
     const attributes = { key: task.id, href: `#/services/${task.service}`, title, "aria-label": title, tabindex: -1 };
     return h("a.tile", { ...attributes, class: style }, named && task.name);
   };
-  return h("div.tiles", { class: !named && "compact" },
+  return h(
+    "div.tiles",
+    { class: !named && "compact" },
     shown.sort((a, b) => byName(a.task, b.task)).map(tile),
-    tasks.length > limit && muted(`+${number(tasks.length - limit)}`));
+    tasks.length > limit && muted(`+${number(tasks.length - limit)}`),
+  );
 }
 
 export function legend() {
   const entries = { ok: "Running", "ok outdated": "Previous spec", busy: "Starting", idle: "Stopping", bad: "Lost" };
-  return h("div.legend", Object.entries(entries).map(([tone, label]) => h("span", h("span.tile", { class: tone }), label)));
+  return h(
+    "div.legend",
+    Object.entries(entries).map(([tone, label]) => h("span", h("span.tile", { class: tone }), label)),
+  );
 }

@@ -9,7 +9,13 @@ import { poll } from "../store.js";
 const INTERVAL = 3000;
 const WINDOW = 10 * 60_000;
 const METRICS = [
-  { label: "CPU", field: "cpu_percent", limit: (task) => 100 * task.cpu_limit, format: (value) => `${rounded(Number(value.toFixed(2)))}%`, minimum: 2 },
+  {
+    label: "CPU",
+    field: "cpu_percent",
+    limit: (task) => 100 * task.cpu_limit,
+    format: (value) => `${rounded(Number(value.toFixed(2)))}%`,
+    minimum: 2,
+  },
   { label: "Memory", field: "memory_bytes", limit: (task) => task.memory_limit_bytes, format: bytes, minimum: 2 ** 20 },
 ];
 
@@ -28,14 +34,20 @@ export function usageCards(id, signal) {
     const { tasks, missing } = stats.data;
     const silent = missing.map((entry) => entry.node_name);
     const gap = stats.error ?? (silent.length > 0 && `No data from ${silent.join(", ")}`);
-    if (!tasks.length) return card(metric.label, null, gap ? empty("alert", "No samples", gap) : empty("events", "No running tasks"));
+    if (!tasks.length)
+      return card(metric.label, null, gap ? empty("alert", "No samples", gap) : empty("events", "No running tasks"));
     const points = samples.map(({ at, values }) => ({ at, value: values[index] }));
     const limit = tasks.every(metric.limit) && ` of ${metric.format(sum(tasks, metric.limit))}`;
-    return card(metric.label, muted(count(tasks.length, "task")),
-      h("div.padded",
+    return card(
+      metric.label,
+      muted(count(tasks.length, "task")),
+      h(
+        "div.padded",
         h("p.figure", h("strong", metric.format(points.at(-1).value)), limit && muted(limit)),
         chart(points, metric),
-        gap && h("p.muted", gap)));
+        gap && h("p.muted", gap),
+      ),
+    );
   }
   return () => METRICS.map(metricCard);
 }

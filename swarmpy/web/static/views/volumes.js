@@ -11,13 +11,22 @@ const serviceLink = (name) => link("services", where("services", "name", name)[0
 
 const COLUMNS = [
   { title: "Volume", cell: (volume) => h("strong", volume.name), sort: (volume) => volume.name },
-  { title: "Node", cell: (volume) => link("nodes", volume.node.id, volume.node.name), sort: (volume) => volume.node.name },
+  {
+    title: "Node",
+    cell: (volume) => link("nodes", volume.node.id, volume.node.name),
+    sort: (volume) => volume.node.name,
+  },
   {
     title: "Status",
     cell: (volume) => badge({ tone: TONES[volume.status] ?? "idle", label: capitalize(volume.status) }),
     sort: (volume) => volume.status,
   },
-  { title: "Used by", cell: (volume) => inline([...volume.services.map(serviceLink), ...volume.containers.map((name) => h("span", name))]), wide: true },
+  {
+    title: "Used by",
+    cell: (volume) =>
+      inline([...volume.services.map(serviceLink), ...volume.containers.map((name) => h("span", name))]),
+    wide: true,
+  },
   { title: "Driver", cell: (volume) => muted(volume.driver), wide: true },
   { title: "Created", cell: (volume) => muted(time(volume.created_at)), wide: true },
 ];
@@ -25,18 +34,27 @@ const COLUMNS = [
 export function volumesView({ signal }) {
   const listing = new Listing("volumes");
   const result = poll("volumes", signal, { interval: 10_000 });
-  const table = (volumes) => listing.table(volumes, {
-    columns: COLUMNS,
-    key: (volume) => `${volume.node.id}/${volume.name}`,
-    text: (volume) => [volume.name, volume.node.name, volume.status, volume.driver, volume.services, volume.containers],
-    whenEmpty: empty("volumes", "No volumes", "A volume is created when a task first mounts it."),
-  });
+  const table = (volumes) =>
+    listing.table(volumes, {
+      columns: COLUMNS,
+      key: (volume) => `${volume.node.id}/${volume.name}`,
+      text: (volume) => [
+        volume.name,
+        volume.node.name,
+        volume.status,
+        volume.driver,
+        volume.services,
+        volume.containers,
+      ],
+      whenEmpty: empty("volumes", "No volumes", "A volume is created when a task first mounts it."),
+    });
   return () => {
     const { data, error } = result;
     return [
       pageHeader({ title: "Volumes", actions: listing.filterBox() }),
       data && error && notice("warn", `This list may be out of date: ${error}`),
-      data?.unreachable.length > 0 && notice("warn", `Not listed: the volumes of ${data.unreachable.map((node) => node.name).join(", ")}.`),
+      data?.unreachable.length > 0 &&
+        notice("warn", `Not listed: the volumes of ${data.unreachable.map((node) => node.name).join(", ")}.`),
       h("div.card", data ? table(data.volumes) : loading(error)),
     ];
   };
