@@ -24,6 +24,8 @@ from swarmpy.model.specs import SECOND, Port
 from swarmpy.plan.ca_rotation import has_completed
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
+from swarmpy.plan.schedule import runs
+from swarmpy.plan.schedule.notes import status_line
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
 
@@ -83,9 +85,32 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
     if item.last_execution:
         iteration = {"Index": item.spec_version}
         result["JobStatus"] = {"JobIteration": iteration, "LastExecution": timestamp(item.last_execution)}
+    if item.runs is not None:
+        job = result.setdefault("JobStatus", {"JobIteration": {"Index": item.spec_version}})
+        job["Schedule"] = schedule(item)
+        # Docker's CLI waits for a job's tasks after a create or update, unless the update is complete.
+        result["UpdateStatus"] = {"State": "completed", "Message": "the spec applies to the next run"}
     if status is not None:
         result["ServiceStatus"] = status
     return result
+
+
+def schedule(item: Service) -> Json:
+    """Render the status of a scheduled job. Times that do not apply are omitted."""
+    status, last = runs.runs_of(item), runs.find(item, runs.SUCCEEDED, runs.FAILED)
+    times = {"NextRun": status.due, "LastSuccess": status.last_success}
+    return {
+        "Summary": status_line(item),
+        "Running": not runs.is_idle(item),
+        **{key: timestamp(value) for key, value in times.items() if value},
+        "LastResult": last.state if last else "",
+        "LastError": last.reason if last else "",
+        "Skipped": [
+            {"ScheduledAt": timestamp(run.scheduled_at), "Reason": run.reason}
+            for run in reversed(status.history)
+            if run.state == runs.SKIPPED
+        ],
+    }
 
 
 def _endpoint(item: Service) -> Json:

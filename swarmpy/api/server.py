@@ -26,6 +26,7 @@ from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
 from swarmpy.api.resources.images import ImagesApi
 from swarmpy.api.resources.info import InfoApi
+from swarmpy.api.resources.job_runs import JobRunsApi
 from swarmpy.api.resources.logs import LogsApi
 from swarmpy.api.resources.networks import NetworksApi
 from swarmpy.api.resources.nodes import NodesApi
@@ -181,6 +182,7 @@ class ApiServer:
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
             ProgressApi(context),
+            JobRunsApi(context),
             SummaryApi(context),
             StatsApi(context),
             VolumesApi(context),

@@ -17,6 +17,8 @@ from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.plan.schedule import runs
+from swarmpy.plan.schedule.notes import status_line
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
@@ -112,6 +114,13 @@ def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
     }
 
 
+def _schedule(service: Service) -> Json | None:
+    if service.runs is None:
+        return None
+    last = runs.find(service, runs.SUCCEEDED, runs.FAILED)
+    return {"summary": status_line(service), "error": last.reason if last else ""}
+
+
 def _service(now: int, state: ClusterState, service: Service) -> Json:
     spec, tasks = service.view, state.tasks_of(service.id)
     counts, update = compute_progress(state, service), service.update
@@ -126,6 +135,7 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "image": spec.task_template.container.image,
         "mode": spec.mode.api_name,
         "job": not mode_of(service).rolling,
+        "schedule": _schedule(service),
         "version": max(item.version for item in (service, *tasks)),
         "updated_at": service.updated_at,
         "total": counts.total,

@@ -101,6 +101,13 @@ class RestartService(Command, frozen=True, kw_only=True, tag="restart-service"):
     service: str
 
 
+class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):
+    """POST /swarmpy/v1/services/{id}/run. `service` is a full ID."""
+
+    service: str
+    replace: bool = False
+
+
 class RemoveService(Command, frozen=True, kw_only=True, tag="remove-service"):
     """DELETE /services/{id}. `service` is a full ID."""
 
@@ -357,6 +364,7 @@ AnyCommand = (
     | UpdateService
     | AutoscaleService
     | RestartService
+    | RunJob
     | RemoveService
     | ReportTasks
     | CreateFile

@@ -318,6 +318,36 @@ class AutoscaleStatus(StrictStruct, frozen=True, kw_only=True):
         return self.decisions[-1].at if self.decisions else 0
 
 
+class JobRun(StrictStruct, frozen=True, kw_only=True):
+    """One run of a scheduled job. Times are cluster time in ns, or 0; a manual run has no `scheduled_at`.
+
+    `state` is queued, running, succeeded, failed, replaced or skipped.
+    """
+
+    number: int
+    state: str
+    iteration: int = 0
+    """The `spec_version` of its tasks, or 0 if it has not started."""
+    scheduled_at: int = 0
+    started_at: int = 0
+    ended_at: int = 0
+    reason: str = ""
+
+
+class JobRuns(StrictStruct, frozen=True, kw_only=True):
+    """The runs of a scheduled job. Times are cluster time in ns, or 0 for none."""
+
+    due: int = 0
+    """The first scheduled time that has not been handled."""
+    history: tuple[JobRun, ...] = ()
+    """The retained runs, oldest first."""
+    last_success: int = 0
+
+
+RUN_ACTIVE, RUN_ENDED = "active", "ended"
+"""Values of `Task.run_state`."""
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -344,6 +374,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     last_execution: int = 0
     """When a job's current iteration began (cluster time, ns). Its number is `spec_version`."""
     autoscale: AutoscaleStatus | None = None
+    runs: JobRuns | None = None
+    """Set for a scheduled job, which has live tasks only during a run."""
     restart_version: int = 0
     """The `spec_version` that the last `service restart` made. If it fails, it is never rolled back."""
 
@@ -410,6 +442,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     job: str = ""
     """The mode of its service if that is a job. A job's task is stored with the desired state RUNNING, which
     the API shows as "complete"."""
+    run_state: str = ""
+    """For a scheduled job, whether the task's run is active or has ended. An ended one occupies no slot."""
     volumes_recorded: bool = False
     """Whether the task has run and its named volumes were entered in `Volume` objects."""
     after_hold: bool = False

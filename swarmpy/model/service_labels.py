@@ -11,9 +11,16 @@ from importlib import import_module
 from typing import Any
 
 PREFIX = "io.swarmpy."
+_JOBS = ("replicated-job", "global-job")
 
 LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.autoscale:parse", ("replicated",)),
+    "schedule": ("swarmpy.model.schedule:parse_cron", _JOBS),
+    "schedule-catch-up": ("swarmpy.model.schedule:parse_catch_up", _JOBS),
+    "schedule-history": ("swarmpy.model.schedule:parse_history", _JOBS),
+    "schedule-overlap": ("swarmpy.model.schedule:parse_overlap", _JOBS),
+    "schedule-suspend": ("swarmpy.model.schedule:parse_suspend", _JOBS),
+    "schedule-timezone": ("swarmpy.model.schedule:parse_timezone", _JOBS),
 }
 """By name without `PREFIX`: the parser as "MODULE:FUNCTION", and the service modes that allow the label
 (empty for all). A parser takes the value, and raises ValueError with the reason and the remedy.
@@ -43,6 +50,10 @@ def check(labels: Mapping[str, str], mode: str) -> None:
             parse(name, text)
         except ValueError as error:
             raise LabelError(label, f"invalid label {label}={text[:200]}: {error}") from None
+        if name.startswith("schedule-") and f"{PREFIX}schedule" not in labels:
+            raise LabelError(
+                label, f"{label} (--{name}) needs a schedule: add {PREFIX}schedule (--schedule), or remove it"
+            )
         if modes and mode not in modes:
             raise LabelError(
                 label,

@@ -19,6 +19,7 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, Nod
 from swarmpy.model.objects import AnyObject, Cluster, Image, Network, Node, Service, StoredFile, Task, kind_of
 from swarmpy.plan.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.schedule.notes import changed_runs, run_fields
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -50,6 +51,14 @@ _UPDATE_PHRASES = {
     "paused": "service update paused",
     "rollback_completed": "service rollback completed",
     "rollback_paused": "service rollback paused",
+}
+_RUN_PHRASES = {
+    "running": "job run started",
+    "queued": "job run queued",
+    "succeeded": "job run succeeded",
+    "failed": "job run failed",
+    "replaced": "job run replaced",
+    "skipped": "job run skipped",
 }
 _CLUSTER_BOOKKEEPING = frozenset(
     {
@@ -96,7 +105,10 @@ def describe_plan(before: ClusterState, changes: Iterable[Change]) -> list[Audit
     """Return the entries for changes that the planners made on their own. A service's says why."""
     entries = []
     for entry, change in _describe(before, changes, None):
-        if change.key[0] == "service" and entry.phrase not in _UPDATE_PHRASES.values():
+        if change.key[0] == "service" and entry.phrase not in (
+            *_UPDATE_PHRASES.values(),
+            *_RUN_PHRASES.values(),
+        ):
             entry.fields["reason"] = change.cause
         entries.append(entry)
     return entries
@@ -133,7 +145,7 @@ def _describe_change(
         case Task():
             return [_task_failure(state, new)] if has_just_failed(old, new) else []
         case Service():
-            return _service(old, new, command)
+            return [*_service(old, new, command), *_job_runs(old, new, command)]
         case Node():
             return _node(old, new, command)
         case Cluster():
@@ -182,6 +194,17 @@ def _service(old: Service | None, new: Service | None, command: c.AnyCommand | N
         paused = new.update.state.endswith("paused")
         if phrase := _UPDATE_PHRASES.get(new.update.state):
             yield AuditEntry(phrase, {**fields, "reason": new.update.message if paused else None}, paused)
+
+
+def _job_runs(old: Service | None, new: Service | None, command: c.AnyCommand | None) -> Iterator[AuditEntry]:
+    if new is None:
+        return
+    fields: Fields = {"service": new.name, "id": new.id, "stack": new.view.labels.get(NAMESPACE_LABEL)}
+    if new.runs is None and isinstance(command, c.RunJob):
+        yield AuditEntry(_RUN_PHRASES["running"], fields)
+    for run in changed_runs(old, new):
+        warning = run.state in ("failed", "skipped")
+        yield AuditEntry(_RUN_PHRASES[run.state], {**fields, **run_fields(run)}, warning)
 
 
 def _summary(service: Service) -> Fields:

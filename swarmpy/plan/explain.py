@@ -27,6 +27,8 @@ from swarmpy.plan.orchestrator.restart import replacement_reason
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, new_task, service_slots
 from swarmpy.plan.orchestrator.update_index import build_update_index
+from swarmpy.plan.schedule.notes import schedule_notes, status_line
+from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.scheduler.explain import (
     NodeVerdict,
     cheapest_remedy,
@@ -39,7 +41,10 @@ from swarmpy.plan.scheduler.volumes import with_volume_waits
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
 
-FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (autoscale_notes,)
+FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
+    autoscale_notes,
+    schedule_notes,
+)
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
 
@@ -117,6 +122,8 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         summary += f"; to schedule the rest: {remedy}"
     elif not remedy and counts.converged and failing is None:
         summary += ": converged"
+    if is_idle(service):
+        summary = f"idle: {status_line(service)}"
     conflicts = host_conflicts.service_conflicts(state, service)
     if any(conflict.harmful for conflict in conflicts):
         summary += "; a published port has a problem"

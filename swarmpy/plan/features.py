@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model import autoscale, commands
+from swarmpy.model import autoscale, commands, schedule
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role
@@ -46,9 +46,10 @@ FULL_TEMPLATES = Feature("templates that use more than fields, join, index and p
 IMAGES = Feature("pushed images", 1)
 CA_ROTATION = Feature("root CA rotations", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
+SCHEDULES = Feature("scheduled jobs", 1)
 RESTARTS = Feature("service restarts", 1)
 
-LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE}
+LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, schedule.LABEL: SCHEDULES}
 """The feature that each service label turns on."""
 
 
@@ -80,6 +81,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.AutoscaleService():
             return [AUTOSCALE]
+        case commands.RunJob():
+            return [JOBS]
         case commands.RestartService():
             return [RESTARTS]
         case commands.CreateNetwork() if network_view(command.spec).node_local:

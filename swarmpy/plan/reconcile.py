@@ -21,6 +21,7 @@ from swarmpy.plan.orchestrator import drainer, enforcer, promotion, reaper, rest
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
+from swarmpy.plan.schedule import planner as schedules
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
@@ -124,6 +125,15 @@ def _discard_obsolete(now: int, _state: ClusterState, cached: ServiceCache, _lim
     )
 
 
+def _is_scheduled(cached: ServiceCache) -> bool:
+    return cached.service is not None and cached.service.runs is not None
+
+
+def _advance_runs(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    slots = cached.slot_index.slots
+    return schedules.plan(now, state, cached.service, slots) if cached.service else EMPTY_PLAN
+
+
 def _scale(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
     if cached.mode is None or cached.service is None:
         return EMPTY_PLAN
@@ -191,6 +201,7 @@ STEPS = (
     Step(cluster=records.drop_lost),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
+    Step(service=_advance_runs, applies_to=_is_scheduled),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),
     Step(service=_scale, applies_to=_scalable(rolling=True)),
     Step(slot=_remove_tasks, applies_to=_is_removed),

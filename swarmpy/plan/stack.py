@@ -251,7 +251,7 @@ class _DeploymentDraft:
             c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth),
         )
         paused = old.update is not None and old.update.state in update.PAUSED_STATES
-        failed_job = not mode_of(old).rolling and has_exhausted_restarts(before, old)
+        failed_job = not mode_of(old).rolling and old.runs is None and has_exhausted_restarts(before, old)
         if not (self.steps[-1].differences or paused or failed_job or auth not in ("", old.auth)):
             self.state, self.steps[-1] = before, Step("service", name, "keep", old.id)
 

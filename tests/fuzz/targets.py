@@ -57,7 +57,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import autoscale, codec, messages
+from swarmpy.model import autoscale, codec, messages, schedule
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -838,6 +838,20 @@ def dashboard_log_lines(case: tuple[list[bytes], bool]) -> None:
     parser = LogParser(tty=tty)
     lines = [line for chunk in chunks for line in parser.feed(chunk)]
     assert lines == LogParser(tty=tty).feed(b"".join(chunks))
+
+
+@target(
+    st.lists(
+        _joined("*", "/", "-", ",", "#", "L", "W", "0", "2", "31", "mon", "²"), min_size=5, max_size=5
+    ).map(" ".join)
+    | _joined("@daily", "@", "* ", "*/7 ", "1-5 ", "30 ", "2 ", "L ", "5#2", "TZ=")
+)
+def cron_schedules(text: str) -> None:
+    try:
+        cron = schedule.parse_cron(text)
+    except ValueError:
+        return
+    assert schedule.Schedule(cron).next_after(10**18) > 10**18
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

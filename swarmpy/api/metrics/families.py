@@ -22,6 +22,7 @@ from swarmpy.api.render import service_status
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.schedule import runs
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
@@ -172,6 +173,18 @@ def _services(state: ClusterState) -> Iterator[Metric]:
     yield _gauge("service_running_replicas", "Tasks that run and should.", running)
     yield _gauge("service_update_in_progress", "Whether an update or rollback is in progress.", updating)
     yield _gauge("service_update_paused", "Whether an update or rollback was paused by a failure.", paused)
+    yield from _scheduled_jobs(state)
+
+
+def _scheduled_jobs(state: ClusterState) -> Iterator[Metric]:
+    jobs = [(_service_labels(item), item, item.runs) for item in state.services if item.runs is not None]
+    succeeded = ((labels, status.last_success / 1e9) for labels, _, status in jobs)
+    due = ((labels, status.due / 1e9) for labels, _, status in jobs if status.due)
+    results = ((labels, runs.find(item, runs.SUCCEEDED, runs.FAILED)) for labels, item, _ in jobs)
+    failed = ((labels, last is not None and last.state == runs.FAILED) for labels, last in results)
+    yield _gauge("job_last_success_timestamp_seconds", "When a run last succeeded, or 0.", succeeded)
+    yield _gauge("job_next_run_timestamp_seconds", "The next scheduled time.", due)
+    yield _gauge("job_last_run_failed", "Whether the last run that finished has failed.", failed)
 
 
 def _service_labels(service: Service) -> dict[str, str]:

@@ -31,6 +31,7 @@ from swarmpy.model.objects import Node, Object, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.schedule.notes import run_events
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
@@ -172,6 +173,8 @@ def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             yield from _diff_kind(kind, old, new)
     for service, attributes in autoscale_events(old, new):
         yield _event(SERVICE, "autoscale", service, new.at, attributes)
+    for service, attributes in run_events(old, new):
+        yield _event(SERVICE, "run", service, new.at, attributes)
     for volume, user in newly_left_behind(old, new):
         where = {"node": volume.node_name, "node.id": volume.node_id}
         yield _event(

@@ -15,6 +15,7 @@ from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.schedule.notes import status_line
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -79,6 +80,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "id": service.id,
         "name": service.name,
         "job": not mode_of(service).rolling,
+        **({} if service.runs is None else {"schedule": status_line(service)}),
         "total": counts.total,
         "running": counts.current,
         "outdated": counts.running - counts.current,

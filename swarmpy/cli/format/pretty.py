@@ -44,7 +44,7 @@ def format_service(service: dict[str, Any], networks: list[str]) -> str:
         lines += ["Labels:", *_label_lines(spec["Labels"], " ")]
     for part in (
         _mode_lines(spec),
-        _update_status_lines(service.get("UpdateStatus") or {}),
+        _schedule_lines(service) or _update_status_lines(service.get("UpdateStatus") or {}),
         _placement_lines(spec),
         _update_config_lines(spec.get("UpdateConfig"), "Update"),
         _update_config_lines(spec.get("RollbackConfig"), "Rollback"),
@@ -57,6 +57,18 @@ def format_service(service: dict[str, Any], networks: list[str]) -> str:
         lines += part
     check = _get(spec, "TaskTemplate.ContainerSpec.Healthcheck")
     return _join(lines) + _format_healthcheck(check) + "\n"
+
+
+def _schedule_lines(service: dict[str, Any]) -> Lines:
+    schedule = _get(service, "JobStatus.Schedule")
+    if not schedule:
+        return []
+    lines = ["Schedule:", f" Status:\t{schedule['Summary']}"]
+    if schedule["LastError"]:
+        lines.append(f" Last error:\t{schedule['LastError']}")
+    if "LastSuccess" in schedule:
+        lines.append(f" Last success:\t{time_ago(schedule['LastSuccess'])}")
+    return lines + [f" Skipped:\t{run['ScheduledAt']}: {run['Reason']}" for run in schedule["Skipped"]]
 
 
 def _mode_lines(spec: dict[str, Any]) -> Lines:

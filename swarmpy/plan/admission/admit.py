@@ -17,6 +17,7 @@ from swarmpy.plan.admission import (
     images,
     network,
     node,
+    schedule,
     service,
     standalone,
     tasks,
@@ -45,6 +46,8 @@ def _admit(
     match command:
         case c.CreateFile() | c.UpdateFile() | c.ReviseFile() | c.RemoveFile():
             return _admit_file(now, state, command)
+        case c.RunJob():
+            return schedule.run(now, state, command)
         case c.ReportTasks():
             return tasks.report(now, state, command)
         case (

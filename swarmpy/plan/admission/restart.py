@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.commands import RestartService, Result, UpdateService
+from swarmpy.model.commands import RestartService, Result, RunJob, UpdateService
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan.admission import schedule
 from swarmpy.plan.admission import service as services
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -18,6 +19,8 @@ def restart(now: int, state: ClusterState, command: RestartService) -> tuple[lis
     service = state.services.get(command.service)
     if service is None:
         raise NotFound(f"service {command.service} not found")
+    if service.runs is not None:  # an update would start no run
+        return schedule.run(now, state, RunJob(service=service.id, replace=True))
     counter = (service.view.task_template.force_update + 1) % 2**64
     forced = UpdateService(
         service=service.id, version=service.version, spec=_with_force_update(service.spec, counter)

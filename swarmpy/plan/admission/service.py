@@ -24,7 +24,7 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
-from swarmpy.plan.admission import autoscale, images, placement, validate
+from swarmpy.plan.admission import autoscale, images, placement, schedule, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -58,6 +58,8 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
     )
+    if schedule.is_scheduled(None, service):
+        service = schedule.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
     return [Put(service, "service create")], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
@@ -93,7 +95,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         rolled_back = replace(
             rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
         )
-        return [Put(_start_job_iteration(now, state, rolled_back), "service rollback")], Result(
+        return [Put(_start_job_iteration(now, state, service, rolled_back), "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     if command.rollback not in {"", "none"}:
@@ -117,7 +119,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     )
     stale = command.version != service.version
     updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
-    return [Put(_start_job_iteration(now, state, updated), "service update")], Result(
+    return [Put(_start_job_iteration(now, state, service, updated), "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 
@@ -186,11 +188,14 @@ def _check_files(state: ClusterState, spec: ServiceSpec, hint: str = "") -> None
             raise InvalidArgument(f"{reference.kind} not found: {reference.name}{hint}")
 
 
-def _start_job_iteration(now: int, state: ClusterState, service: Service) -> Service:
-    """Start a new iteration if the service is a job, as Swarm does on every update."""
+def _start_job_iteration(now: int, state: ClusterState, old: Service, service: Service) -> Service:
+    """Start a new iteration if the service is a job without a schedule, as Swarm does on every update."""
     if mode_of(service).rolling:
         return service
-    return replace(service, spec_version=_next_spec_version(state, service), last_execution=now, update=None)
+    if schedule.is_scheduled(old, service):
+        return schedule.apply_spec(now, state, old, service)
+    iteration = _next_spec_version(state, service)
+    return replace(service, spec_version=iteration, last_execution=now, update=None, runs=None)
 
 
 def preserve_port_extensions(raw: dict[str, Any], service: Service) -> None:

@@ -10,6 +10,7 @@ from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -28,7 +29,7 @@ class ServiceProgress:
     current: int
     converged: bool
     """Whether every slot has exactly one task, running the current spec, with no update in progress; or the
-    job has completed.
+    job has completed, or is between scheduled runs.
     """
     total: int
     """Number of slots that must be running (for a job, complete)."""
@@ -53,7 +54,8 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
         desired=mode.desired_tasks(service, tasks),
         completed=completed,
         current=len(current),
-        converged=done == total and no_overlap and not update_failures.is_updating(service),
+        converged=is_idle(service)
+        or (done == total and no_overlap and not update_failures.is_updating(service)),
         total=total,
     )
 

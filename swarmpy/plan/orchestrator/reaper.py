@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import RUN_ENDED, Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, last_task, max_attempts
 from swarmpy.plan.orchestrator.slots import Slot, retire
@@ -35,6 +35,8 @@ def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot
         Put(retire(task, now), f"task {task.name} is no longer needed") for task in slot.tasks
         if task.desired == TaskState.SHUTDOWN and task.status.state < TaskState.ASSIGNED
     ]  # fmt: skip
+    if service.runs is not None:  # the tasks of earlier runs are kept for as long as their run is
+        slot = Slot(slot.slot_key, tuple(task for task in slot.tasks if task.run_state != RUN_ENDED))
     limit = state.cluster.view.history_limit if state.cluster else 5
     wake_times: list[int] = []
     if 0 <= limit < len(slot.tasks):

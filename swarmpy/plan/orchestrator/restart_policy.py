@@ -9,17 +9,19 @@ from __future__ import annotations
 from itertools import pairwise
 
 from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
-from swarmpy.model.objects import Task
+from swarmpy.model.objects import RUN_ENDED, Task
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot
 
 MAX_COUNTED_ATTEMPTS = 1000
 """A larger MaxAttempts is treated as unlimited, because each counted attempt retains a task."""
+SCHEDULED_ATTEMPTS = 3
+"""MaxAttempts of a scheduled job that sets none. A run that retried forever would block all later ones."""
 
 
 def max_attempts(task: Task) -> int:
     """Return the restart attempts that the task's policy allows; 0 means unlimited."""
-    limit = task.view.restart_policy.max_attempts
+    limit = task.view.restart_policy.max_attempts or (SCHEDULED_ATTEMPTS if task.run_state else 0)
     return limit if 0 < limit <= MAX_COUNTED_ATTEMPTS else 0
 
 
@@ -60,7 +62,7 @@ def last_task(slot: Slot) -> Task:
     # A task that was shut down takes time to stop, so compare with the time it started running.
     since = newest.state_since - (0 if exited_on_its_own(newest) else newest.ran_for)
     later = [task for task in slot.tasks if exited_on_its_own(task) and task.state_since > since]
-    return later[-1] if later else newest
+    return later[-1] if later and later[-1].run_state != RUN_ENDED else newest
 
 
 def occupants(slot: Slot) -> list[Task]:
@@ -70,4 +72,4 @@ def occupants(slot: Slot) -> list[Task]:
     if live := slot.live:
         return live
     last = last_task(slot)
-    return [] if may_restart(slot, last) else [last]
+    return [] if last.run_state == RUN_ENDED or may_restart(slot, last) else [last]

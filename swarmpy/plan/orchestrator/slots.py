@@ -15,7 +15,7 @@ import msgspec
 
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Node, Service, Task, TaskStatus
+from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, template_view
 from swarmpy.plan.nodes import is_reachable
 from swarmpy.plan.scheduler import constraints
@@ -136,7 +136,7 @@ def new_task(
         template=template, endpoint=endpoint, spec_version=service.spec_version, auth=service.auth,
         desired=desired, status=TaskStatus(state=TaskState.NEW, at=now, message=MESSAGE_CREATED),
         state_since=now, not_before=not_before, replaces=replaces,
-        created_at=max(now, newest_at + 1),
+        created_at=max(now, newest_at + 1), run_state="" if service.runs is None else RUN_ACTIVE,
     )  # fmt: skip
 
 

@@ -161,6 +161,8 @@ def _history_bounded(state: ClusterState) -> Iterator[str]:
     if limit < 0:
         return
     for service in state.services:
+        if service.runs is not None:  # a scheduled job has a history limit of its own
+            continue
         # Restarts are counted from task history, so `max_attempts` tasks are kept per spec version, plus one
         # that separates two runs of the same version.
         attempts = {

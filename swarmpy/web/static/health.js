@@ -17,6 +17,10 @@ export function serviceStatus(service) {
   if (update?.state.endsWith("paused")) {
     return status(tone, update.state === "paused" ? "Update paused" : "Rollback paused", update.message);
   }
+  if (service.schedule && service.converged) {
+    const { error, summary } = service.schedule;
+    return error ? status("warn", "Last run failed", error) : status("idle", "Scheduled", summary);
+  }
   if (service.job && service.converged) return status("idle", total ? "Completed" : "Idle");
   if (service.failing) return status(running < total ? "bad" : "warn", "Failing", service.failing);
   if (service.pending) return status(tone, "Unschedulable", service.pending);

@@ -45,7 +45,9 @@ def _format_replicas(service: dict[str, Any], mode: str) -> str:
     status = service.get("ServiceStatus") or {}
     spec = service.get("Spec") or {}
     text = f"{status.get('RunningTasks', 0)}/{status.get('DesiredTasks', 0)}"
-    if mode == "replicated job":
+    if schedule := (service.get("JobStatus") or {}).get("Schedule"):
+        text += f" ({schedule['Summary']})"
+    elif mode == "replicated job":
         total = (spec["Mode"]["ReplicatedJob"] or {}).get("TotalCompletions") or 0
         text += f" ({status.get('CompletedTasks', 0)}/{total} completed)"
     elif mode == "global job":

@@ -28,6 +28,14 @@ LABEL_FLAGS: tuple[Flag, ...] = (
         "policy",
         "Scale by cpu or memory usage in percent, such as min=2,max=10,cpu=70,window=5m",
     ),
+    _label_flag("schedule", "cron", 'Run a job on a cron schedule, such as "30 2 * * *" or @hourly'),
+    _label_flag("schedule-catch-up", "duration", "How late a missed run may still start (default 1h)"),
+    _label_flag("schedule-history", "runs", "Number of finished runs to keep, with their logs (default 5)"),
+    _label_flag(
+        "schedule-overlap", "policy", "If the last run is in progress: skip (default), queue or replace"
+    ),
+    _label_flag("schedule-suspend", "true|false", "Start no scheduled runs while true"),
+    _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default UTC)"),
 )
 
 
@@ -39,3 +47,7 @@ def apply_label_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
             labels[service_labels.PREFIX + flag.name] = parsed.values[flag.name]
             if parsed.values[flag.name] == OFF:
                 del labels[service_labels.PREFIX + flag.name]
+    if parsed.has("schedule") and parsed.values["schedule"] == OFF:  # its settings go with it
+        for name in service_labels.LABELS:
+            if name.startswith("schedule-") and not parsed.has(name):
+                spec["Labels"].pop(service_labels.PREFIX + name, None)

@@ -179,6 +179,9 @@ class ServiceProgress:
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
+        if schedule := (service.get("JobStatus") or {}).get("Schedule"):
+            self._writer.print_line(f"scheduled job: {schedule['Summary']}")
+            return True
         state = (service.get("UpdateStatus") or {}).get("State", "")
         if state.startswith("rollback") and not self._manual_rollback:
             self.outcome.rollback(client, service)

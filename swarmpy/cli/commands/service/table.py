@@ -80,6 +80,28 @@ GROUP = CommandGroup(
             completes="service",
         ),
         Command(
+            "run",
+            "Run a job now, and wait for its result",
+            "swarmpy.cli.commands.service.runs:run",
+            args="SERVICE",
+            count=(1, 1),
+            flags=(
+                Flag("detach", BOOL, "Exit immediately instead of waiting for the result", short="d"),
+                QUIET,
+                Flag("replace", BOOL, "Stop a run that is in progress"),
+            ),
+            completes="service",
+        ),
+        Command(
+            "runs",
+            "List the latest runs of a scheduled job",
+            "swarmpy.cli.commands.service.runs:list_runs",
+            args="SERVICE",
+            count=(1, 1),
+            flags=(FORMAT,),
+            completes="service",
+        ),
+        Command(
             "rm",
             "Remove one or more services",
             "swarmpy.cli.commands.service.handlers:remove",

@@ -44,6 +44,9 @@ class RolloutProgress:
 
     def observe(self, status: dict[str, Any], now: float) -> None:
         """Update the progress from the service's `status` at time `now`, in seconds."""
+        if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
+            self.text, self.done = status["schedule"], True
+            return
         up = status["completed"] if status["job"] else status["running"] + status["finished"]
         self.text = f"{up}/{status['total']} {'completed' if status['job'] else 'running'}"
         state = (status["update"] or {}).get("state", "")

@@ -7,6 +7,7 @@ from swarmpy.model.objects import Node, Service
 from swarmpy.plan.nodes import availability, is_usable
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
+from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
@@ -17,6 +18,8 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
     """Create the node's task if it is missing, or shut it down if the node is not eligible. `slot` holds the
     node's existing tasks, if any.
     """
+    if is_idle(service):
+        return EMPTY_PLAN
     node = state.nodes.get(node_id)
     if node is None:
         return _shut_down_slot(now, slot, f"node {node_id} was removed from the cluster")

@@ -14,6 +14,7 @@ from swarmpy.plan.nodes import is_active
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
@@ -28,8 +29,8 @@ class Mode(ABC):
     """Whether tasks run until they are stopped, and are replaced by a rolling update."""
 
     def discard_obsolete(self, now: int, service: Service, slot_index: SlotIndex) -> Plan:
-        """Mark the tasks of a job's earlier iterations for removal."""
-        if self.rolling or slot_index.versions.keys() <= {service.spec_version}:
+        """Mark the tasks of a job's earlier iterations for removal. A scheduled job keeps them as history."""
+        if self.rolling or service.runs is not None or slot_index.versions.keys() <= {service.spec_version}:
             return EMPTY_PLAN
         tasks = (task for slot_key in sorted(slot_index.slots) for task in slot_index.slots[slot_key].tasks)
         reason = f"job {service.name} started a new iteration"
@@ -107,7 +108,7 @@ class ReplicatedJob(Mode):
         """Start more slots as earlier ones finish."""
         concurrent, total = service.view.mode.job_counts
         missing = total - len(slot_index.filled)
-        if missing <= 0:
+        if missing <= 0 or is_idle(service):
             return EMPTY_PLAN
         active = sum(bool(slot.live) for slot in slot_index.slots.values())
         target = len(slot_index.filled) + max(0, min(missing, concurrent - active))

@@ -1,0 +1,1 @@
+"""Scheduled jobs: when runs start and end, and how they are reported."""
