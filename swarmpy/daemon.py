@@ -58,8 +58,9 @@ from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
 from swarmpy.pki.authorization import RevocationList
-from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor
+from swarmpy.pki.encryption import KEY_FILE, Encryptor
 from swarmpy.pki.identity import IdentityHolder
+from swarmpy.pki.keyring import FileKeyring, Keyring
 from swarmpy.ports import (
     Balancer,
     Body,
@@ -192,10 +193,9 @@ class SystemDependencies:
             on_empty_disk=on_empty_log,
         )
 
-    def make_encryptor(self, *, create: bool) -> Encryptor:
+    def make_encryptor(self, *, create: bool, unlock_key: str = "") -> Keyring:
         """Return an AES-GCM encryptor that uses the node's data key."""
-        keys = DataKeys.create(self.disk) if create else DataKeys.load(self.disk)
-        return keys.encryptor()
+        return FileKeyring.open(self.disk, create=create, unlock_key=unlock_key)
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
         """Fetch the CA bundle pinned by `token`."""

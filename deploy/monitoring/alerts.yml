@@ -14,13 +14,22 @@ groups:
           description: "Check `systemctl status swarmpy` on that node."
 
       - alert: SwarmpyDaemonUnhealthy
-        expr: swarmpy_daemon_healthy == 0
+        expr: swarmpy_daemon_healthy == 0 unless swarmpy_daemon_locked == 1
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "The daemon on {{ $labels.instance }} has an error or is in no cluster."
           description: "Run `swarmpy doctor` on that node."
+
+      - alert: SwarmpyManagerLocked
+        expr: swarmpy_daemon_locked == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The manager on {{ $labels.instance }} is locked and does not count towards the quorum."
+          description: "Run `swarmpy swarm unlock` on that node."
 
       - alert: SwarmpyNoLeader
         expr: count by (job) (up{job=~"swarmpy.*"}) unless max by (job) (swarmpy_raft_has_leader) == 1

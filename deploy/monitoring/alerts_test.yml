@@ -36,6 +36,14 @@ tests:
           - {labels: '{alertname="SwarmpyDaemonUnhealthy"}', value: 1}
           - {labels: '{alertname="SwarmpyNoLeader"}', value: 1}
 
+  - name: a manager is locked
+    interval: 1m
+    input_series:
+      - {series: 'swarmpy_daemon_healthy{job="swarmpy", instance="m2"}', values: 0x10}
+      - {series: 'swarmpy_daemon_locked{job="swarmpy", instance="m2"}', values: 1x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="SwarmpyManagerLocked"}', value: 1}]}
+
   - name: only workers are left
     interval: 1m
     input_series:

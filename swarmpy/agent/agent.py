@@ -259,6 +259,10 @@ class Agent:
         self._reconciler.reserved_ports |= {port}
         self._reconciler.changed()
 
+    def set_autolock(self, enabled: bool) -> None:
+        """With autolock, keep the probe key out of the agent's files, which are not encrypted."""
+        self._reconciler.persist_probe_key(not enabled)
+
     def manager_stalled(self, reason: str) -> None:
         """Report why this node's manager has stopped applying the Raft log; "" when it applies it again."""
         self._stall_reason = reason

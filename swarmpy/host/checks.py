@@ -83,6 +83,9 @@ def _daemon(seen: Observed) -> Iterator[Finding]:
     if seen.status is None:
         fix = "Run `systemctl start swarmpy`, or `swarmpy install` if there is no such service."
         yield _unanswered("daemon", seen.daemon_error, fix)
+    elif seen.node["state"] == "locked":
+        fix = "Run `swarmpy swarm unlock` and enter the cluster's unlock key."
+        yield Finding("daemon", "error", "this manager is locked and takes no part in the cluster", fix)
     elif seen.node["error"]:
         yield Finding("daemon", "error", seen.node["error"], "See `journalctl -u swarmpy` for the details.")
     else:

@@ -126,6 +126,11 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
         """Typed view of the spec."""
         return swarm_view(self.spec)
 
+    @property
+    def active_unlock_key(self) -> str:
+        """The unlock key, or "" if autolock is off. Version 0.1 could store a key without using it."""
+        return self.unlock_key if self.unlock_key and self.view.encryption_config.auto_lock_managers else ""
+
 
 class Resource(msgspec.Struct, frozen=True):
     """A generic resource of a node, or a task's part of it: `value` units, or the named ones in `names`."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
@@ -10,15 +13,16 @@ from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.ids import random_id
 from swarmpy.model.network_tables import encrypted_port
 from swarmpy.model.objects import Cluster, KeyRing, NodeDescription
+from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
 from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
-from swarmpy.pki.tokens import make_token
+from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan import host_usage
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.features import AUTOLOCK, FEATURE_LEVEL
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 
 AVAILABILITIES = ("active", "pause", "drain")
@@ -58,7 +62,15 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         data_path_port=request.data_path_port or 4789,
         network_keys=KeyRing(seed=entropy.token(32).hex()),
     )
+    if request.auto_lock:
+        cluster_object = _with_autolock(cluster_object, entropy)
     return NewCluster(node_id, cluster_object, NodeIdentity(certificate, key, authority.cert_pem))
+
+
+def _with_autolock(created: Cluster, entropy: Entropy) -> Cluster:
+    spec = compact_json({**json.loads(created.spec), "EncryptionConfig": {"AutoLockManagers": True}})
+    unlock_key = make_unlock_key(entropy.token)
+    return replace(created, spec=spec, unlock_key=unlock_key, feature_level=AUTOLOCK.level)
 
 
 async def first_description(sockets: Sockets, hostname: str) -> NodeDescription:
@@ -96,8 +108,6 @@ def _validate(request: InitRequest) -> None:
     validate_spec(request.spec)
     if request.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {request.availability!r} is not active, pause or drain")
-    if request.auto_lock:
-        raise InvalidArgument("autolock is not supported by this version of swarmpy: omit --autolock")
     if request.data_path_port and not 1024 <= request.data_path_port <= 49151:
         raise InvalidArgument("data path port must be between 1024 and 49151")
     if PROBE_PORT in {request.data_path_port, encrypted_port(request.data_path_port)}:

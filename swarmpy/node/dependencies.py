@@ -9,6 +9,7 @@ from typing import Protocol
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder
+from swarmpy.pki.keyring import Keyring
 from swarmpy.ports import (
     Body,
     Disk,
@@ -115,9 +116,10 @@ class NodeDependencies(Protocol):
         `on_empty_log` is called whenever the disk has no log, and raises ValueError if there should be one.
         """
 
-    def make_encryptor(self, *, create: bool) -> Encryptor:
-        """Return the encryptor for this node's disk. `create` generates its key first. Raises
-        EncryptionError.
+    def make_encryptor(self, *, create: bool, unlock_key: str = "") -> Keyring:
+        """Return the encryptor for this node's disk. `create` generates its key first.
+
+        Raises LockedError if it needs an unlock key and none is given, or another PkiError.
         """
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:

@@ -23,8 +23,10 @@ INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 0.2, 2.0
 
 async def request_admission(
     deps: NodeDependencies, request: JoinRequest, engine_info: Mapping[str, Any], key: bytes, csr: bytes
-) -> tuple[MembershipRecord, NodeIdentity]:
+) -> tuple[MembershipRecord, NodeIdentity, str]:
     """Request admission to the token's cluster. Retrying with the same `csr` yields the same node.
+
+    The last result is the unlock key, which only a manager of a cluster with autolock gets.
 
     Raises PkiError, TransportError, RemoteError with the leader's message, or FailedPrecondition if the state
     directory is not writable.
@@ -58,7 +60,7 @@ async def request_admission(
         advertise_is_local=deps.has_address(advertised[0]),
         managers=tuple((str(item["node_id"]), str(item["address"])) for item in reply["managers"]),
     )
-    return record, identity
+    return record, identity, str(reply.get("unlock_key", ""))
 
 
 async def _first_reachable_manager(deps: NodeDependencies, request: JoinRequest) -> tuple[str, bytes]:

@@ -19,6 +19,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
 from swarmpy.node import addresses, reconnect
 from swarmpy.node.address_monitor import AddressMonitor, NodeAddress
+from swarmpy.node.autolock import Autolock
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.leader_client import LeaderClient
 from swarmpy.node.raft_member import LocalRaftMember
@@ -26,8 +27,8 @@ from swarmpy.node.record import MembershipRecord, RecordStore
 from swarmpy.node.renewal import CertificateRenewer
 from swarmpy.node.rotation import RotationFollower
 from swarmpy.pki.authorization import RevocationList
-from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
+from swarmpy.pki.keyring import Keyring
 from swarmpy.ports import Body, ControlPlane, RaftRole, ReplicatedLog, RpcTransport, TransportError
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
@@ -60,7 +61,7 @@ class ClusterMember:
         deps: NodeDependencies,
         record: MembershipRecord,
         identity: NodeIdentity,
-        encryptor: Encryptor,
+        encryptor: Keyring,
         removed: Callable[[], Awaitable[None]],
         moved: Callable[[NodeAddress], Awaitable[None]],
         duplicated: Callable[[str], Awaitable[None]],
@@ -78,7 +79,33 @@ class ClusterMember:
         self._leader = LeaderClient(
             self._transport, lambda: self._manager_addresses(self._address_monitor.local_address), self._claim
         )
-        self._agent = Agent(
+        self._agent = self._make_agent(deps, record)
+        self.autolock = Autolock(
+            deps.disk, encryptor, lambda: self._manager, self._is_worker, self._agent.set_autolock
+        )
+        self._renewal = CertificateRenewer(
+            deps,
+            self._identity,
+            encryptor,
+            self._call_leader,
+            lambda: self._role,
+            self.autolock.before_promotion,
+        )
+        self._rotation = RotationFollower(record.node_id, self._renewal, self._transport)
+        self._raft_member = LocalRaftMember(
+            self._records, lambda: self._address_monitor.current.advertise, self._request_membership
+        )
+        self._manager: Manager | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._role_changed, self._role_applied = asyncio.Event(), asyncio.Event()
+        self._role = self._identity.certificate.role
+        self._managers_changed = asyncio.Event()
+        self._listening = False
+        self._errors: dict[str, str] = {}
+        """Current errors, by background task name."""
+
+    def _make_agent(self, deps: NodeDependencies, record: MembershipRecord) -> Agent:
+        return Agent(
             node_id=record.node_id,
             cluster_id=record.cluster_id,
             engine=deps.engine,
@@ -100,21 +127,6 @@ class ClusterMember:
             on_removed=self._on_removed,
             on_duplicate=self._on_duplicate,
         )
-        self._renewal = CertificateRenewer(
-            deps, self._identity, encryptor, self._call_leader, lambda: self._role
-        )
-        self._rotation = RotationFollower(record.node_id, self._renewal, self._transport)
-        self._raft_member = LocalRaftMember(
-            self._records, lambda: self._address_monitor.current.advertise, self._request_membership
-        )
-        self._manager: Manager | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._role_changed, self._role_applied = asyncio.Event(), asyncio.Event()
-        self._role = self._identity.certificate.role
-        self._managers_changed = asyncio.Event()
-        self._listening = False
-        self._errors: dict[str, str] = {}
-        """Current errors, by background task name."""
 
     @property
     def record(self) -> MembershipRecord:
@@ -143,6 +155,7 @@ class ClusterMember:
         """The error that keeps this node from working, or ""."""
         failure = self._manager.problem if self._manager else None
         message = failure or next(iter(self._errors.values()), "") or self._raft_member.problem
+        message = message or self.autolock.problem
         return self._duplicate_error or message or self._renewal.problem or self._agent.unknown_node_error
 
     @property
@@ -168,6 +181,10 @@ class ClusterMember:
         known = self._agent.managers or self.record.managers
         return [(one, own_address if one == self.record.node_id else address) for one, address in known]
 
+    def _is_worker(self) -> bool:
+        """Return whether this node is a worker, with no promotion or demotion in progress."""
+        return self._role == "worker" and not self.is_manager and not self.record.has_log
+
     def _claim(self) -> m.Claim:
         return self._agent.claim()
 
@@ -189,6 +206,7 @@ class ClusterMember:
         self._spawn(self._renewal.run, "renewal")
         self._spawn(self._renewal.persist_loop, "certificate")
         self._spawn(self._rotation.run, "ca-rotation")
+        self._spawn(self.autolock.run, "autolock")
         self._spawn(self._persist_managers, "managers")
         self._spawn(self._watch_address, "address")
 
@@ -210,6 +228,7 @@ class ClusterMember:
         self._spawn(self._renewal.run, "renewal")
         self._spawn(self._renewal.persist_loop, "certificate")
         self._spawn(self._rotation.run, "ca-rotation")
+        self._spawn(self.autolock.run, "autolock")
         self._spawn(self._persist_managers, "managers")
         self._spawn(self._watch_address, "address")
 
@@ -351,6 +370,7 @@ class ClusterMember:
             raise
         self._manager = manager
         self._manager_started()
+        self.autolock.wake_up()
         self._spawn(lambda: self._maintain_membership(manager), "raft-membership")
 
     def _check_log_not_lost(self) -> None:
@@ -361,6 +381,7 @@ class ClusterMember:
     def _on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         if after.cluster is not None and before.cluster is not after.cluster:
             self._revoked.replace((entry.node_id for entry in after.cluster.revoked), ())
+            self.autolock.wake_up()
 
     async def _maintain_membership(self, manager: Manager) -> None:
         await self._raft_member.maintain(manager.log, lambda: self._manager is manager)
@@ -429,6 +450,7 @@ class ClusterMember:
                 self._role_changed.set()
             else:
                 self._errors.pop("role", None)
+                self.autolock.wake_up()
                 self._role_applied.set()
 
     async def _apply_role(self) -> None:

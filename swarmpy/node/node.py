@@ -10,16 +10,27 @@ from typing import Any
 from swarmpy.agent.cleanup import remove_leftovers
 from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.model.commands import InitCluster
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable, error_from_name
+from swarmpy.model.errors import (
+    ClusterError,
+    FailedPrecondition,
+    InvalidArgument,
+    PermissionDenied,
+    Unavailable,
+    error_from_name,
+)
 from swarmpy.model.objects import StandaloneContainer
 from swarmpy.node import addresses, bootstrap, preflight, reconnect, record, restore
 from swarmpy.node.address_monitor import NodeAddress
+from swarmpy.node.autolock import LOCKED, LockedEndpointHandler
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.join import request_admission
 from swarmpy.node.member import RETRY_INTERVAL, ClusterMember
 from swarmpy.node.record import MembershipRecord
-from swarmpy.pki.errors import PkiError
+from swarmpy.pki.errors import LockedError, PkiError, TokenError, WrongUnlockKeyError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
+from swarmpy.pki.keyring import Keyring
+from swarmpy.pki.tokens import parse_unlock_key
+from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import (
     AttachRequest,
@@ -64,6 +75,18 @@ LEAVE_WITH_RAFT_LOG = (
     "This node has a manager's Raft log and may be the last manager. Leaving erases the log and all "
     "swarm state in it. Use `--force` to ignore this message. Current error: {why}"
 )
+WRONG_UNLOCK_KEY = (
+    "swarm could not be unlocked: invalid key provided. If the key was rotated while this manager was down "
+    "or locked, use the previous key."
+)
+AUTOLOCK_PENDING = (
+    "the cluster was updated, but this manager has not applied the change yet and keeps trying: {why}. Run "
+    "'swarmpy swarm unlock-key' for the current key, and keep the previous one too"
+)
+FORCE_WITH_AUTOLOCK = (
+    "--force-new-cluster keeps the cluster's settings: omit --autolock, and run "
+    "'swarmpy swarm update --autolock=true' afterwards"
+)
 LAST_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. "
     "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. "
@@ -82,12 +105,20 @@ class Node:
         self._pending_csrs: dict[JoinRequest, tuple[bytes, bytes]] = {}
         """The key and CSR of an unanswered join, reused so that a retry is recognized as the same node."""
         self._error = ""
+        self._keyring: Keyring | None = None
+        """The open key file. It outlives a member, so that restarting the member needs no unlock key."""
+        self._locked: MembershipRecord | None = None
+        """The membership that waits for the unlock key."""
 
     # ---- ports.LocalNode
 
     def view(self) -> NodeView:
         """Return the node's current status."""
-        member = self._member
+        member, locked = self._member, self._locked
+        if locked is not None:
+            return NodeView(
+                "locked", locked.node_id, is_manager=True, error=LOCKED, cluster_id=locked.cluster_id
+            )
         if member is None:
             if self._join_task is not None and not self._join_task.done():
                 return NodeView(state="pending", error=self._error)
@@ -133,12 +164,13 @@ class Node:
                 await asyncio.gather(task, return_exceptions=True)
         if self._member is not None:
             await self._member.stop(host_shutdown=host_shutdown)
+        await self._end_locked()
 
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""
         async with self._lock:
             if request.force_new_cluster and self.view().state != "inactive":
-                return await self._force_new_cluster()
+                return await self._force_new_cluster(request)
             self._require_not_in_swarm()
             listening = addresses.resolve_listen(request.listen_address, self._deps.interfaces)
             advertised = addresses.resolve_advertise(
@@ -160,7 +192,9 @@ class Node:
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
             try:
-                await self._start_member(membership, created.identity, engine_info, bootstrap=True)
+                await self._start_member(
+                    membership, created.identity, engine_info, created.cluster.unlock_key, bootstrap=True
+                )
                 await self._submit_init(
                     bootstrap.init_command(
                         created, request, membership, advertised[0], data_address, description
@@ -199,13 +233,18 @@ class Node:
             self._require_not_in_swarm()
             engine_info = await self._check_engine()
             restored = await restore.prepare(self._deps, request, _hostname(engine_info))
-            membership = restored.record
+            membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
             await preflight.check_disk(self._deps)
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
             try:
                 await self._start_member(
-                    membership, restored.identity, engine_info, bootstrap=False, seed=restored.state
+                    membership,
+                    restored.identity,
+                    engine_info,
+                    unlock_key,
+                    bootstrap=False,
+                    seed=restored.state,
                 )
                 await self._require_control().read_state()  # waits for the election
             except BaseException:
@@ -227,6 +266,35 @@ class Node:
                 raise Unavailable(self.view().error or reconnect.NO_SESSION.format(address=address))
             await asyncio.sleep(reconnect.POLL_INTERVAL)
 
+    async def unlock(self, unlock_key: str) -> None:
+        """Open a locked manager's key file and resume its membership."""
+        async with self._lock:
+            if self._locked is None:
+                raise FailedPrecondition("swarm is not locked")
+            try:
+                parse_unlock_key(unlock_key)
+                self._keyring = self._deps.make_encryptor(create=False, unlock_key=unlock_key)
+            except TokenError as error:
+                raise InvalidArgument(str(error)) from None
+            except WrongUnlockKeyError:
+                logger.warning("unlock refused: reason=wrong-key")
+                raise PermissionDenied(WRONG_UNLOCK_KEY) from None
+            except (OSError, PkiError) as error:
+                raise Unavailable(f"cannot read this node's key file: {error}") from None
+            await self._end_locked()
+            await self.start()
+        self._on_change()
+        if self._member is None:
+            raise Unavailable(f"the key is correct, but this node cannot start: {self._error}")
+
+    async def sync_autolock(self) -> None:
+        """Wait until this node's disk is protected as its cluster state demands."""
+        try:
+            if self._member is not None:
+                await self._member.autolock.sync()
+        except (OSError, RaftError, ClusterError) as error:
+            raise Unavailable(AUTOLOCK_PENDING.format(why=error)) from None
+
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
         """Attach a local standalone container to cluster networks."""
         return await self._require_standalones().attach(request)
@@ -242,6 +310,8 @@ class Node:
 
     def _require_standalones(self) -> AttachmentManager:
         standalones = self._member.standalones if self._member is not None else None
+        if self._locked is not None:
+            raise Unavailable(LOCKED)
         if standalones is None:
             raise Unavailable("This node is not part of a swarm, or swarm networking is not available on it")
         return standalones
@@ -257,11 +327,12 @@ class Node:
             if member is None:
                 if not self._error and not joining:
                     raise Unavailable("This node is not part of a swarm")
-                if self._error and not force and self._has_raft_log():
+                if self._error and not force and (self._locked or self._has_raft_log()):
                     raise Unavailable(LEAVE_WITH_RAFT_LOG.format(why=self._error))
                 if self._error:
                     await remove_leftovers(self._deps.engine, self._deps.network)
                     self._deps.wipe_mounts()
+                await self._end_locked()
                 self._wipe_state()
                 return
             if member.is_manager and not force:
@@ -290,7 +361,11 @@ class Node:
                     remove_leftovers(self._deps.engine, self._deps.network)
                 )
                 return True
-            encryptor = self._deps.make_encryptor(create=False)
+            try:
+                encryptor = self._keyring = self._keyring or self._deps.make_encryptor(create=False)
+            except LockedError:
+                await self._begin_locked(membership)
+                return True
             identity = NodeIdentity.load(self._deps.disk, encryptor)
             self._member = ClusterMember(
                 self._deps,
@@ -312,6 +387,20 @@ class Node:
                 logger.error("cannot resume cluster membership: error=%s", self._error)
             return not retry
         return True
+
+    async def _begin_locked(self, membership: MembershipRecord) -> None:
+        """Wait for the unlock key. No agent runs, so containers, networks and standby DNS stay as is."""
+        self._locked, self._error = membership, LOCKED
+        logger.warning("manager is locked, run 'swarmpy swarm unlock': node=%s", membership.node_id)
+        try:
+            await self._deps.network.driver.start(LockedEndpointHandler())
+        except OSError as error:
+            logger.warning("cannot serve the network driver while locked: error=%s", error)
+
+    async def _end_locked(self) -> None:
+        if self._locked is not None:
+            await self._deps.network.driver.stop()
+            self._locked = None
 
     async def _retry_resume(self) -> None:
         """Retry `_resume`, to survive transient disk errors and descriptor exhaustion."""
@@ -355,13 +444,14 @@ class Node:
         membership: MembershipRecord,
         identity: NodeIdentity,
         engine_info: Mapping[str, Any],
+        unlock_key: str,
         *,
         bootstrap: bool,
         seed: ClusterState | None = None,
     ) -> None:
         """Persist the membership and start the member. With `seed`, its Raft log begins with that state."""
         try:
-            encryptor = self._deps.make_encryptor(create=True)
+            encryptor = self._keyring = self._deps.make_encryptor(create=True, unlock_key=unlock_key)
             self._member = ClusterMember(
                 self._deps,
                 membership,
@@ -390,9 +480,13 @@ class Node:
             raise Unavailable("the first manager did not start; see the daemon's log")
         return self._member.control
 
-    async def _force_new_cluster(self) -> str:
+    async def _force_new_cluster(self, request: InitRequest) -> str:
+        if self._locked is not None:
+            raise Unavailable(LOCKED)
         if self._member is None or not self._member.is_manager:
             raise Unavailable("--force-new-cluster must be run on a manager of the cluster to recover")
+        if request.auto_lock and not (self._keyring and self._keyring.autolock):
+            raise InvalidArgument(FORCE_WITH_AUTOLOCK)
         try:
             await self._member.force_new_cluster()
         except (OSError, ValueError, RaftError) as error:
@@ -410,7 +504,7 @@ class Node:
         if self._resume_task is not None:
             self._resume_task.cancel()  # there is nothing left to resume
         self._deps.wipe()
-        self._error = ""
+        self._error, self._keyring = "", None
         self._on_change()
 
     async def _on_removed(self) -> None:
@@ -471,12 +565,12 @@ class Node:
     async def _join_once(self, request: JoinRequest, engine_info: Mapping[str, Any]) -> None:
         if request not in self._pending_csrs:
             self._pending_csrs = {request: make_key_and_csr()}
-        membership, identity = await request_admission(
+        membership, identity, unlock_key = await request_admission(
             self._deps, request, engine_info, *self._pending_csrs[request]
         )
         self._pending_csrs = {}
         try:
-            await self._start_member(membership, identity, engine_info, bootstrap=False)
+            await self._start_member(membership, identity, engine_info, unlock_key, bootstrap=False)
         except BaseException:
             if self._member is not None:
                 await self._member.notify_leave()

@@ -47,7 +47,7 @@ class CertificateRenewer:
     """Renews the node's certificate.
 
     `call_leader` calls the leader, which needs no certificate if the leader is local. `role` returns the
-    node's current role.
+    node's current role. `before_promotion` gets the unlock key before a worker uses a manager's certificate.
     """
 
     def __init__(
@@ -57,9 +57,11 @@ class CertificateRenewer:
         encryptor: Encryptor,
         call_leader: Callable[[str, Body], Awaitable[Body]],
         role: Callable[[], str],
+        before_promotion: Callable[[str], Awaitable[None]],
     ) -> None:
         self._deps, self._identity, self._encryptor = deps, identity, encryptor
         self.call_leader, self._role = call_leader, role
+        self._before_promotion = before_promotion
         self._lock = asyncio.Lock()
         """Serializes renewals, so that a late reply cannot restore the previous role."""
         self._saved, self._renewed = identity.current, asyncio.Event()
@@ -170,6 +172,8 @@ class CertificateRenewer:
             reply = await self.call_leader("ca.renew", body)
             renewed = NodeIdentity(str(reply["certificate"]).encode(), key, str(reply["root"]).encode())
             renewed.check(self._deps.clock.now())
+            if (unlock_key := reply.get("unlock_key")) and self._identity.certificate.role == "worker":
+                await self._before_promotion(str(unlock_key))
             self._identity.swap(renewed)
             self._renewed.set()
 

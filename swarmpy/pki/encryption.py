@@ -2,8 +2,8 @@
 
 The data encryption key (DEK) is wrapped with a key encryption key (KEK). WITHOUT AUTOLOCK, THE KEK IS STORED
 IN THE SAME FILE AS THE DEK: anyone who can read the state directory can decrypt everything, and only copies
-of individual files are protected. With autolock, which this version does not offer, the operator supplies the
-KEK at every start (`unlock`), which also protects a stolen disk. Docker Swarm has the same two modes.
+of individual files are protected. With autolock, the KEK is the cluster's unlock key. The operator supplies
+it at every start, which also protects a stolen disk. Docker Swarm has the same two modes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from swarmpy.pki.errors import EncryptionError, LockedError, UnknownKeyError
+from swarmpy.pki.errors import EncryptionError, LockedError, UnknownKeyError, WrongUnlockKeyError
 
 KEY_BYTES = 32
 KEY_FILE = "pki/seal.json"
@@ -214,11 +214,9 @@ def _unwrap(kek: bytes, wrapped: bytes, *, autolock: bool) -> bytes:
     try:
         return AESGCM(kek).decrypt(wrapped[:12], wrapped[12:], _WRAP_AAD)
     except (InvalidTag, ValueError) as error:
-        raise EncryptionError(
-            "invalid unlock key: run 'unlock-key' on a manager to get the current one"
-            if autolock
-            else "the data key file is corrupt: the key cannot be decrypted"
-        ) from error
+        if autolock:
+            raise WrongUnlockKeyError("invalid unlock key") from error
+        raise EncryptionError("the data key file is corrupt: the key cannot be decrypted") from error
 
 
 def _key_id(key: bytes) -> bytes:

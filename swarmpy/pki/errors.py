@@ -31,5 +31,9 @@ class LockedError(EncryptionError):
     """The data key is protected by autolock, and no unlock key was given."""
 
 
+class WrongUnlockKeyError(EncryptionError):
+    """The unlock key is well-formed, but does not open this node's key file."""
+
+
 class UnknownKeyError(EncryptionError):
     """The data was encrypted with a data key that this node does not have."""

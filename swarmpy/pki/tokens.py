@@ -27,6 +27,7 @@ KEK_BYTES = 32
 _DIGEST_DIGITS = 50
 _SECRET_DIGITS = 25
 _TOKEN = re.compile(r"SWMTKN-1-([0-9a-z]{50})-([0-9a-z]{25})")
+_UNLOCK_KEY = re.compile(r"SWMKEY-1-([A-Za-z0-9+/]{43})")
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 Random = Callable[[int], bytes]
@@ -112,6 +113,16 @@ def unlock_key_text(key: bytes) -> str:
     if len(key) != KEK_BYTES:
         raise TokenError(f"an unlock key must be {KEK_BYTES} bytes, got {len(key)}")
     return "SWMKEY-1-" + base64.b64encode(key).decode("ascii").rstrip("=")
+
+
+def parse_unlock_key(text: str) -> bytes:
+    """Return the bytes of an unlock key, ignoring surrounding whitespace. Raises TokenError."""
+    match = _UNLOCK_KEY.fullmatch(text.strip())
+    if match is None:
+        raise TokenError(
+            "invalid key string: an unlock key is SWMKEY-1- followed by 43 characters; copy it again in full"
+        )
+    return base64.b64decode(match[1] + "=")
 
 
 def _base36(data: bytes, width: int) -> str:

@@ -45,6 +45,7 @@ NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay",
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 IMAGES = Feature("pushed images", 1)
 CA_ROTATION = Feature("root CA rotations", 1)
+AUTOLOCK = Feature("autolocked managers", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 SCHEDULES = Feature("scheduled jobs", 1)
 RESTARTS = Feature("service restarts", 1)

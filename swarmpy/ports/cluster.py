@@ -214,6 +214,14 @@ class LocalNode(Protocol):
         With `force`, a manager accepts a cluster in which it is a worker.
         """
 
+    async def unlock(self, unlock_key: str) -> None:
+        """Start a locked manager. Raises InvalidArgument for a malformed key, and PermissionDenied for a
+        wrong one.
+        """
+
+    async def sync_autolock(self) -> None:
+        """Wait until this node's disk is protected as its cluster state demands."""
+
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
         """Allocate the container's attachments on the leader and set up the networks on this node and its
         Engine.

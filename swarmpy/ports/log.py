@@ -193,6 +193,12 @@ class ReplicatedLog(Protocol):
         The log must be stopped. Raises RaftError if there is nothing to recover.
         """
 
+    async def reencrypt(self) -> None:
+        """Rewrite this member's files with the encryptor's current key, while the log keeps running.
+
+        Raises OSError, ValueError if a file is damaged, or RaftError if the log is stopped.
+        """
+
     async def seed(self, index: int, snapshot: SnapshotData) -> None:
         """Write a log that begins with `snapshot` at `index`, in a new epoch, with only this member.
 

@@ -286,6 +286,12 @@ class FakeLocal:
     async def reconnect(self, address: str, *, force: bool = False) -> None:
         self._call((address, force))
 
+    async def unlock(self, unlock_key: str) -> None:
+        self._call(unlock_key)
+
+    async def sync_autolock(self) -> None:
+        """Do nothing: there is no disk."""
+
     async def attach(self, request: AttachRequest) -> tuple[StandaloneContainer, dict[str, LocalNetwork]]:
         control = self.control_plane
         assert control is not None

@@ -145,7 +145,6 @@ def test_errors_match_docker(line: str, daemon: FakeDaemon, swarmpy: Run, docker
 UNSUPPORTED_COMMANDS = """
 service create --credential-spec file://x img
 secret create --driver vault s -
-swarm unlock
 swarm ca --rotate --external-ca protocol=cfssl,url=https://ca.example
 swarm init --external-ca protocol=cfssl,url=https://x
 """.strip().splitlines()

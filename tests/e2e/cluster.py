@@ -30,15 +30,19 @@ class Cluster:
 
     # -------------------------------------------------- commands
 
-    def swarmpy(self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45) -> CommandResult:
+    def swarmpy(
+        self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
+    ) -> CommandResult:
         """Run the swarmpy CLI against a node's daemon."""
         host = {"SWARMPY_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run([sys.executable, "-m", "swarmpy", *args], host, check, seconds)
+        return _run([sys.executable, "-m", "swarmpy", *args], host, check, seconds, stdin)
 
-    def docker(self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45) -> CommandResult:
+    def docker(
+        self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
+    ) -> CommandResult:
         """Run the docker CLI against a node's swarmpy daemon."""
         host = {"DOCKER_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run(["docker", *args], host, check, seconds)
+        return _run(["docker", *args], host, check, seconds, stdin)
 
     def engine(self, *args: str, node: str, check: bool = True) -> CommandResult:
         """Run the docker CLI directly against a node's Engine."""
@@ -180,7 +184,9 @@ class Cluster:
         return ready == sorted(self.managers + self.workers) and managers == sorted(self.managers)
 
 
-def _run(command: list[str], host_env: dict[str, str], check: bool, seconds: float) -> CommandResult:
+def _run(
+    command: list[str], host_env: dict[str, str], check: bool, seconds: float, stdin: str = ""
+) -> CommandResult:
     env = {k: v for k, v in os.environ.items() if not k.startswith(("SWARMPY_HOST", "DOCKER_"))}
     result = subprocess.run(
         command,
@@ -189,7 +195,7 @@ def _run(command: list[str], host_env: dict[str, str], check: bool, seconds: flo
         text=True,
         env=env | host_env,
         timeout=seconds * timeout_scale(),
-        stdin=subprocess.DEVNULL,
+        input=stdin,
     )
     if check:
         assert result.returncode == 0, f"{command} -> {result.returncode}: {result.stdout}{result.stderr}"

@@ -470,6 +470,15 @@ def certificates(pem: bytes) -> None:
         assert found.role in ("worker", "manager")
 
 
+@target(corrupted(tokens.unlock_key_text(bytes(range(32))).encode()).map(lambda data: data.decode("latin-1")))
+def unlock_keys(text: str) -> None:
+    try:
+        key = tokens.parse_unlock_key(text)
+    except TokenError:
+        return
+    assert tokens.parse_unlock_key(tokens.unlock_key_text(key)) == key
+
+
 def _der_or(pem: bytes) -> bytes:
     try:
         return _der(pem)

@@ -16,18 +16,18 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, Role
 from swarmpy.node import record
 from swarmpy.node.node import Node
 from swarmpy.node.record import RAFT_DIRS
-from swarmpy.pki.encryption import KEY_FILE, DataKeys, Encryptor, PlaintextEncryptor
+from swarmpy.pki.encryption import KEY_FILE, DataKeys
 from swarmpy.ports import Body, InitRequest, JoinRequest, TransportError
-from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
+from swarmpy.sim.fakes.dependencies import SimDependencies, SimKeyring, deterministic_pki
 from tests.node.test_broken_log import ClusterHarness
 
 
 def test_leftover_key_does_not_block_join(monkeypatch: pytest.MonkeyPatch) -> None:
     """A failed join would also leave a phantom node in the cluster."""
 
-    def encryptor(self: SimDependencies, *, create: bool) -> Encryptor:
+    def encryptor(self: SimDependencies, *, create: bool, unlock_key: str = "") -> SimKeyring:
         assert DataKeys.create(self.disk) if create else DataKeys.load(self.disk)
-        return PlaintextEncryptor()
+        return SimKeyring()
 
     monkeypatch.setattr(SimDependencies, "make_encryptor", encryptor)
     context = ClusterHarness(managers=1, workers=1)

@@ -276,7 +276,9 @@ async def test_certificate_is_saved_off_the_event_loop(
     async def ask(method: str, body: Body) -> Body:
         return {"certificate": "", "root": ""}
 
-    renewal = CertificateRenewer(tools, identity, PlaintextEncryptor(), ask, lambda: "worker")
+    renewal = CertificateRenewer(
+        tools, identity, PlaintextEncryptor(), ask, lambda: "worker", lambda _key: asyncio.sleep(0)
+    )
     keeping = asyncio.create_task(renewal.persist_loop())
     await renewal.renew()
     async with asyncio.timeout(10):

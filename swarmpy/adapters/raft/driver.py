@@ -54,7 +54,7 @@ class Driver:
     ) -> None:
         self.core = core
         self.transport: PeerTransport
-        self._store = store
+        self.store = store
         self._disk, self._snapshot_disk = disks
         self._settings = settings
         self._on_failed = on_failed
@@ -236,7 +236,7 @@ class Driver:
         If `term_durable`, send keepalives meanwhile, but only for `stall_step_down` seconds, so that the
         others can elect a leader with a working disk.
         """
-        write = asyncio.ensure_future(self._disk.run_blocking(partial(self._store.write, batch)))
+        write = asyncio.ensure_future(self._disk.run_blocking(partial(self.store.write, batch)))
         remaining = self._settings.stall_timeout  # counted in heartbeats, so a host pause is not a stall
         while not write.done():
             await asyncio.wait({write}, timeout=self._settings.heartbeat)
@@ -318,7 +318,7 @@ class Driver:
     ) -> None:
         def job() -> None:
             blob = Snapshot(index, term, membership, encode()).to_blob()
-            self._store.save_snapshot(index, blob)
+            self.store.save_snapshot(index, blob)
 
         try:
             await self._snapshot_disk.run_blocking(job)
@@ -351,7 +351,7 @@ class Driver:
         """Read the newest snapshot for a member that needs it."""
 
         def job() -> tuple[int, SnapshotData, int] | None:
-            found = self._store.read_blob()
+            found = self.store.read_blob()
             return None if found is None else (*found, checksum(found[1]))
 
         try:
@@ -370,7 +370,7 @@ class Driver:
         def job() -> tuple[Snapshot, Callable[[], None]]:
             snapshot = received.decode()
             restore = self.core.state_machine.load(snapshot.data)
-            self._store.save_snapshot(snapshot.index, received.blob)
+            self.store.save_snapshot(snapshot.index, received.blob)
             return snapshot, restore
 
         try:

@@ -200,6 +200,18 @@ class RaftLog:
         image = LogImage(first.term, None, ((NO_OP, index, first.term),), index)
         await self._disks[0].run_blocking(lambda: store.create(image))
 
+    async def reencrypt(self) -> None:
+        """Rewrite the snapshots and the journal with the current key; see `ReplicatedLog`."""
+        driver = self._driver
+        if driver is None:
+            raise NoQuorumError("the Raft log is stopped")
+        # Each job runs on the thread that writes those files, so it sees every earlier write.
+        jobs = (driver.store.reencrypt_journal, driver.store.reencrypt_snapshots)
+        for disk, job in zip(self._disks, jobs, strict=True):
+            if self._driver is not driver or self.failure is not None:
+                raise NoQuorumError(self.failure or "the Raft log is stopped")
+            await disk.run_blocking(job)
+
     # -------------------------------------------------- status
 
     def status(self) -> RaftStatus:

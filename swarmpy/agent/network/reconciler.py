@@ -99,6 +99,7 @@ class NetworkReconciler:
         self.problems: dict[str, str] = {}
         self._backoff = Backoff(logger)
         self.probe_key, self._lost_peers = b"", frozenset[str]()
+        self._persist_probe_key = True
         self._effective_tables: dict[str, NetworkTable] | None = None
         self._saved_upstreams: dict[str, tuple[str, ...]] = {}
         self._waiters: list[asyncio.Future[None]] = []
@@ -136,6 +137,12 @@ class NetworkReconciler:
         if probe_key != self.probe_key:
             self.probe_key, self._unsaved = probe_key, True
             self.changed()
+
+    def persist_probe_key(self, persist: bool) -> None:
+        """Set whether the probe key is saved with the tables."""
+        if persist != self._persist_probe_key:
+            self._persist_probe_key, self._unsaved = persist, True
+            self.wake_up()
 
     def set_lost_peers(self, lost_peers: frozenset[str]) -> None:
         """Stop sending traffic to tasks on the nodes with these addresses."""
@@ -441,7 +448,9 @@ class NetworkReconciler:
             return
         self._unsaved, self._saved_upstreams = False, standalone_upstreams
         saved = journal.SavedNetworks(
-            tables=dict(self.tables), probe_key=self.probe_key, upstreams=standalone_upstreams
+            tables=dict(self.tables),
+            probe_key=self.probe_key if self._persist_probe_key else b"",
+            upstreams=standalone_upstreams,
         )
         if not await self._backoff.save("network tables", self._disk, journal.save_networks, saved):
             self._unsaved = True

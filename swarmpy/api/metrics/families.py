@@ -64,6 +64,7 @@ def _daemon(view: NodeView) -> Iterator[Metric]:
     build = {"version": __version__, "python_version": platform.python_version()}
     yield _gauge("build_info", "The versions of the daemon and its Python.", [(build, 1)])
     yield _gauge("daemon_healthy", "Whether it is in a cluster and has no error.", view.state == "active")
+    yield _gauge("daemon_locked", "Whether this manager waits for its unlock key.", view.state == "locked")
     if view.node_id:
         role = "manager" if view.is_manager else "worker"
         member = {"node_id": view.node_id, "cluster_id": view.cluster_id, "role": role}

@@ -102,6 +102,8 @@ class BackupApi:
             node_id, address = await shielded(local.restore(restore_request))
         await audit(request, "cluster restored", **source)
         manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
+        if unlock_key := require_cluster(opened.state).active_unlock_key:
+            manager["unlock_key"] = unlock_key
         return render.json_response({"backup": _summary(opened), "manager": manager})
 
     async def reconnect(self, request: web.Request) -> web.Response:

@@ -7,6 +7,7 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
+from swarmpy.api.audit import audit
 from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, Route, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.ca import prepare_rotation, take_request
@@ -14,6 +15,7 @@ from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
 from swarmpy.pki import ca, tokens
+from swarmpy.plan import features
 from swarmpy.ports import InitRequest, JoinRequest
 from swarmpy.state.snapshot import ClusterState
 
@@ -58,6 +60,10 @@ class _JoinBody(msgspec.Struct, frozen=True, rename="pascal"):
     availability: str = ""
 
 
+class _UnlockBody(msgspec.Struct, frozen=True, rename="pascal"):
+    unlock_key: str = ""
+
+
 class SwarmApi:
     """Handlers for /swarm."""
 
@@ -91,8 +97,8 @@ class SwarmApi:
             view = swarm_view(text)
         if view.name not in {"", "default"}:
             raise HttpError(400, 'swarm spec must be named "default"')
-        if self._context.local.view().state != "inactive" and not params.force_new_cluster:
-            raise HttpError(503, ALREADY_MEMBER)
+        if not params.force_new_cluster:
+            self._require_inactive()
         init_request = InitRequest(
             listen_address=params.listen_addr,
             advertise_address=params.advertise_addr,
@@ -116,8 +122,7 @@ class SwarmApi:
             raise HttpError(400, "at least 1 RemoteAddr is required to join")
         for address in params.remote_addrs:
             _address("remoteAddr", address)
-        if self._context.local.view().state != "inactive":
-            raise HttpError(503, ALREADY_MEMBER)
+        self._require_inactive()
         join_request = JoinRequest(
             remote_addresses=params.remote_addrs,
             token=params.join_token,
@@ -165,7 +170,7 @@ class SwarmApi:
         return LEAVE_MANAGER.format(danger="Doing so may lose the consensus of your cluster. ")
 
     async def update(self, request: web.Request) -> web.Response:
-        """POST /swarm/update. Replaces the whole spec and rotates tokens or the root CA if requested."""
+        """POST /swarm/update. Replaces the whole spec, and may rotate tokens, keys or the root CA."""
         raw = normalize_keys(SwarmSpec, await body.read_object(request))
         version = body.version_index(request, "swarm")
         rotate_worker = body.strict_flag(request, "rotateWorkerToken")
@@ -181,37 +186,46 @@ class SwarmApi:
             raise HttpError(400, 'swarm spec must be named "default"')
         random_bytes = self._context.entropy.token
         digest = ca.digest(cluster.root_cert.encode())
-        enables_autolock = view.encryption_config.auto_lock_managers and not cluster.unlock_key
+        autolock, had_autolock = view.encryption_config.auto_lock_managers, bool(cluster.active_unlock_key)
+        needs_key = autolock and (rotate_key or not had_autolock)
+        if needs_key:  # an older leader could not name the nodes to upgrade
+            features.require(state, [features.AUTOLOCK])
         command = UpdateCluster(
             request_id=self._context.request_id(request),
             version=version,
             spec=text,
             new_worker_token=tokens.make_token(digest, random_bytes) if rotate_worker else "",
             new_manager_token=tokens.make_token(digest, random_bytes) if rotate_manager else "",
-            new_unlock_key=tokens.make_unlock_key(random_bytes) if rotate_key or enables_autolock else "",
+            new_unlock_key=tokens.make_unlock_key(random_bytes) if needs_key else "",
             root_rotation=await prepare_rotation(self._context, state, cluster, rotation_request),
         )
         await self._context.submit(command)
+        if needs_key or autolock != had_autolock:
+            await shielded(self._context.local.sync_autolock())
         return web.Response()
 
     async def unlock_key(self, _request: web.Request) -> web.Response:
         """GET /swarm/unlockkey. The key is "" if autolock is off."""
         cluster = _cluster(await self._context.control().read_state())
-        return render.json_response({"UnlockKey": cluster.unlock_key})
+        return render.json_response({"UnlockKey": cluster.active_unlock_key})
 
     async def unlock(self, request: web.Request) -> web.Response:
         """POST /swarm/unlock."""
-        await body.read_object(request)
+        params = body.convert(_UnlockBody, normalize_keys(_UnlockBody, await body.read_object(request)))
         state = self._context.local.view().state
         if state == "inactive":
             raise HttpError(503, NO_SWARM)
         if state != "locked":
             raise HttpError(409, NOT_LOCKED)
-        raise HttpError(
-            501,
-            f"{LOCKED} This version of swarmpy does not support unlocking a running daemon: leave "
-            "with --force",
-        )
+        with plain_errors(PermissionDenied=401, FailedPrecondition=409):
+            await shielded(self._context.local.unlock(params.unlock_key))
+        await audit(request, "manager unlocked")
+        return web.Response()
+
+    def _require_inactive(self) -> None:
+        state = self._context.local.view().state
+        if state != "inactive":
+            raise HttpError(503, LOCKED if state == "locked" else ALREADY_MEMBER)
 
 
 def _cluster(state: ClusterState) -> Cluster:

@@ -80,6 +80,7 @@ class CertificateService:
             "root": authorities(cluster).bundle,
             "address": usable_address(_string_field(body, "address", "")) or peer.address,
             "managers": [m.to_body(item) for item in managers_of(self._state())],
+            **_unlock_key_for(role, self._cluster()),
         }
 
     async def renew(self, peer: Peer, body: Body) -> Body:
@@ -99,7 +100,8 @@ class CertificateService:
         except PkiError as error:
             raise RemoteError("InvalidArgument", str(error)) from None
         await self._submit(RenewCertificate(node=node.id, certificate=certificate))
-        return {"certificate": certificate, "root": authorities(cluster).bundle}
+        reply = {"certificate": certificate, "root": authorities(cluster).bundle}
+        return reply | _unlock_key_for(node.role.api_name, self._cluster())
 
     async def confirm(self, peer: Peer, body: Body) -> Body:
         """Serve `ca.confirm`: {step} -> {}. The caller has completed this phase of a CA rotation."""
@@ -119,6 +121,11 @@ class CertificateService:
             csr.encode(), node_id, role, cluster.id, self._clock.now(), cluster.view.certificate_ns
         )
         return issued.decode()
+
+
+def _unlock_key_for(role: str, cluster: Cluster) -> dict[str, str]:
+    """Return the reply's `unlock_key`, with which a new manager locks its disk before it stores anything."""
+    return {"unlock_key": cluster.unlock_key} if role == "manager" and cluster.active_unlock_key else {}
 
 
 def _node_id(cluster: Cluster, role: str, csr: str) -> str:

@@ -12,7 +12,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
-from swarmpy.plan import ca_rotation
+from swarmpy.plan import ca_rotation, features
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.volumes import affinity
@@ -98,25 +98,30 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         raise OutOfSequence
     validate_spec(command.spec)
     affinity.check_label(state, swarm_view(command.spec).labels)
-    auto_lock = swarm_view(command.spec).encryption_config.auto_lock_managers
-    if auto_lock:
-        raise InvalidArgument(
-            "autolock is not supported by this version: the journal is encrypted at rest with a key "
-            "stored next to it; leave AutoLockManagers off"
-        )
     updated = replace(
         cluster,
         spec=command.spec,
         worker_token=command.new_worker_token or cluster.worker_token,
         manager_token=command.new_manager_token or cluster.manager_token,
-        unlock_key=command.new_unlock_key or cluster.unlock_key,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
+    updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
         updated = ca_rotation.start(state, updated, command.root_rotation)
     elif updated.view.ca_config.rotations not in (0, cluster.view.ca_config.rotations):
         ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
     return [Put(updated, "swarm update")], Result(id=cluster.id)
+
+
+def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cluster:
+    """Return the cluster with `unlock_key` if its spec enables autolock, and otherwise without a key."""
+    if not cluster.view.encryption_config.auto_lock_managers:
+        return replace(cluster, unlock_key="")
+    features.require(state, [features.AUTOLOCK])
+    if not unlock_key:
+        raise InvalidArgument("autolock cannot be enabled without an unlock key")
+    level = max(cluster.feature_level, features.AUTOLOCK.level)
+    return replace(cluster, unlock_key=unlock_key, feature_level=level)
 
 
 def add_pools(_now: int, state: ClusterState, command: AddPools) -> tuple[list[Change], Result]:

@@ -19,6 +19,7 @@ from swarmpy.pki.ca import digest
 from swarmpy.pki.encryption import Encryptor, PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError
 from swarmpy.pki.identity import IdentityHolder, is_trusted
+from swarmpy.pki.keyring import Keyring
 from swarmpy.pki.roots import with_endorsed_root
 from swarmpy.pki.tokens import parse_token
 from swarmpy.ports import (
@@ -100,6 +101,31 @@ class IdentityTransport(SimTransport):
 @lru_cache(maxsize=256)
 def _der(identity: identities.NodeIdentity) -> bytes:
     return identity.der
+
+
+class SimKeyring(PlaintextEncryptor):
+    """A `Keyring` without keys or a key file, so a simulated node is never locked."""
+
+    has_old_keys = False
+
+    def __init__(self, unlock_key: str = "") -> None:
+        self._unlock_key = unlock_key
+
+    @property
+    def autolock(self) -> bool:
+        """Whether an unlock key is set."""
+        return bool(self._unlock_key)
+
+    def uses(self, unlock_key: str) -> bool:
+        """Return whether `unlock_key` is the one that is set."""
+        return unlock_key == self._unlock_key
+
+    def rekey(self, unlock_key: str) -> None:
+        """Set the unlock key."""
+        self._unlock_key = unlock_key
+
+    def drop_old_keys(self) -> None:
+        """Do nothing."""
 
 
 class SimDependencies:
@@ -187,9 +213,9 @@ class SimDependencies:
         self._on_log_created(self._machine, member_id, log, machine)
         return log
 
-    def make_encryptor(self, *, create: bool) -> Encryptor:
+    def make_encryptor(self, *, create: bool, unlock_key: str = "") -> Keyring:
         """Return a no-op encryptor. Encryption at rest is not simulated."""
-        return PlaintextEncryptor()
+        return SimKeyring(unlock_key)
 
     async def fetch_bundle(self, address: str, token: str) -> bytes:
         """Fetch the CA bundle and verify it against the digest in `token`."""

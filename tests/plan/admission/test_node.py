@@ -151,7 +151,7 @@ def test_init_creates_cluster_and_first_manager() -> None:
             "invalid heartbeat period 0.099999999 s: nodes would be marked down between heartbeats; use at "
             "least 100ms (the default is 5s)",
         ),
-        ('{"EncryptionConfig":{"AutoLockManagers":true}}', "autolock is not supported"),
+        ('{"EncryptionConfig":{"AutoLockManagers":true}}', "autolock"),
         ('{"Dispatcher":{"HeartbeatPeriod":"soon"}}', "$.Dispatcher.HeartbeatPeriod"),
     ],
 )

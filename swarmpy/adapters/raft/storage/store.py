@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -160,7 +161,9 @@ class LogStore:
         found = self._list_numbers(disk, self._snapshot_dir, _SNAPSHOT_NAME)
         if not found:
             return None
-        index = found[-1]
+        return found[-1], self._decrypt_snapshot(disk, found[-1])
+
+    def _decrypt_snapshot(self, disk: Disk, index: int) -> bytearray:
         name = self._snapshot_name(index)
         data = disk.read(name)
         blob = bytearray()
@@ -168,7 +171,7 @@ class LogStore:
             data, self._encryptor, self._snapshot_context(index), file_name=name
         ):
             blob += payload
-        return index, blob
+        return blob
 
     def _replay(self, generation: int) -> LogImage:
         name = self._journal_name(generation)
@@ -216,6 +219,28 @@ class LogStore:
         for chunk in iter_chunks(blob):
             data += writer.frame(chunk)
         self._snapshot_disk.replace(self._snapshot_name(index), data)
+
+    def reencrypt_snapshots(self) -> None:
+        """Rewrite every snapshot with the encryptor's current key. Uses only the snapshot handle."""
+        disk = self._snapshot_disk
+        for index in self._list_numbers(disk, self._snapshot_dir, _SNAPSHOT_NAME):
+            with suppress(FileNotFoundError):  # a new generation has superseded it
+                self.save_snapshot(index, self._decrypt_snapshot(disk, index))
+
+    def reencrypt_journal(self) -> None:
+        """Write the journal as a new generation, with the encryptor's current key."""
+        writer, successor = self._writer, self._journal_name(self._generation + 1)
+        if writer is None:
+            raise OSError("the journal is not open")
+        image = self._replay(self._generation)
+        self._writer = None
+        try:
+            self._rewrite(image)
+        except OSError:
+            # Recovery reads the newest generation, so nothing may be appended to one that has a successor.
+            if not self._disk.exists(successor):
+                self._writer = writer
+            raise
 
     def create(self, image: LogImage) -> None:
         """Write a new journal that starts with `image`."""

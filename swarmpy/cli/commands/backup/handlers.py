@@ -11,7 +11,12 @@ from typing import Any
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.backup.passphrase import passphrase_header
-from swarmpy.cli.commands.swarm.handlers import connect_or_start_daemon, listen_address, report_interrupted
+from swarmpy.cli.commands.swarm.handlers import (
+    connect_or_start_daemon,
+    listen_address,
+    report_interrupted,
+    unlock_instructions,
+)
 from swarmpy.cli.format.human import format_bytes, go_duration, time_ago
 from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.output_file import open_output
@@ -99,6 +104,9 @@ def _describe(summary: dict[str, Any]) -> Iterator[str]:
 def _next_steps(reply: dict[str, Any]) -> Iterator[str]:
     manager, nodes = reply["manager"], reply["backup"]["nodes"]
     yield from ("", f"Cluster restored: current node ({manager['id']}) is now its only manager.", "")
+    if unlock_key := manager.get("unlock_key"):
+        yield from ("Autolock is on, with the key that the cluster had when the backup was taken.", "")
+        yield from (*unlock_instructions(unlock_key).splitlines(), "")
     if workers := [node for node in nodes if node["role"] == "worker"]:
         listed = ", ".join(f"{node['name']} at {node['address']}" for node in workers)
         yield from (f"Run this on each worker ({listed}):", "")

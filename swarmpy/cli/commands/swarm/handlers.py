@@ -92,9 +92,13 @@ def init(parsed: ParsedArgs) -> int:
 
 
 def _print_unlock_key(client: Client) -> None:
-    key = client.get("/swarm/unlockkey")["UnlockKey"]
-    echo(
-        "\nTo unlock a swarm manager after it restarts, run the `swarmpy swarm unlock`\n"
+    echo("\n" + unlock_instructions(client.get("/swarm/unlockkey")["UnlockKey"]))
+
+
+def unlock_instructions(key: str) -> str:
+    """Return Docker's text that presents the unlock key."""
+    return (
+        "To unlock a swarm manager after it restarts, run the `swarmpy swarm unlock`\n"
         f"command and provide the following key:\n\n    {key}\n\n"
         "Remember to store this key in a password manager, since without it you\n"
         "will not be able to restart the manager."
@@ -159,7 +163,7 @@ def join_token(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     if parsed.get_bool("rotate"):
         cluster = client.get("/swarm")
-        query = _update_query(cluster)
+        query = update_query(cluster)
         query[f"rotate{role.capitalize()}Token"] = "true"
         client.call("POST", "/swarm/update", cluster["Spec"], query=query)
         if not parsed.get_bool("quiet"):
@@ -171,7 +175,8 @@ def join_token(parsed: ParsedArgs) -> int:
     return 0
 
 
-def _update_query(cluster: dict[str, Any]) -> dict[str, str]:
+def update_query(cluster: dict[str, Any]) -> dict[str, str]:
+    """Return the query of a POST /swarm/update that rotates nothing."""
     return {
         "version": str(cluster["Version"]["Index"]),
         "rotateWorkerToken": "false",
@@ -213,17 +218,8 @@ def update(parsed: ParsedArgs) -> int:
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
-    client.call("POST", "/swarm/update", spec, query=_update_query(cluster))
+    client.call("POST", "/swarm/update", spec, query=update_query(cluster))
     echo("Swarm updated.")
     if parsed.get_bool("autolock") and not locked:
         _print_unlock_key(client)
     return 0
-
-
-def unsupported(parsed: ParsedArgs) -> int:
-    """Reject a `docker swarm` command that this version does not implement."""
-    raise CommandError(
-        f"'{parsed.path}' is not supported by this version of swarmpy: manager "
-        "autolock is not implemented; to rotate join tokens, run `swarmpy join-token --rotate`",
-        125,
-    )

@@ -15,7 +15,7 @@ AVAILABILITY = Flag(
 AUTOLOCK = Flag(
     "autolock",
     BOOL,
-    "Enable manager autolocking, requiring an unlock key to start a stopped manager (not supported yet)",
+    "Enable manager autolocking, requiring an unlock key to start a stopped manager",
 )
 CERT_EXPIRY = Flag(
     "cert-expiry",
@@ -73,7 +73,6 @@ ADDRESS_FLAGS = (
     ),
     Flag("listen-addr", STRING, 'Listen address (format: "<ip|interface>[:port]")', default="0.0.0.0:2377"),
 )
-UNSUPPORTED_HANDLER = "swarmpy.cli.commands.swarm.handlers:unsupported"
 
 GROUP = CommandGroup(
     "swarm",
@@ -145,7 +144,7 @@ GROUP = CommandGroup(
                 Flag(
                     "autolock",
                     BOOL,
-                    "Change manager autolocking setting (not supported yet)",
+                    "Change manager autolocking setting",
                     field="EncryptionConfig.AutoLockManagers",
                 ),
                 Flag(
@@ -174,13 +173,12 @@ GROUP = CommandGroup(
                 Flag("rotate", BOOL, "Rotate the root CA, to a generated one unless --ca-cert is given"),
             ),
         ),
-        Command("unlock", "Unlock swarm (not supported yet)", UNSUPPORTED_HANDLER, count=(0, -1), raw=True),
+        Command("unlock", "Unlock swarm", "swarmpy.cli.commands.swarm.unlock:unlock"),
         Command(
             "unlock-key",
-            "Manage the unlock key (not supported yet)",
-            UNSUPPORTED_HANDLER,
-            count=(0, -1),
-            raw=True,
+            "Manage the unlock key",
+            "swarmpy.cli.commands.swarm.unlock:unlock_key",
+            flags=(QUIET_TOKEN, Flag("rotate", BOOL, "Rotate unlock key")),
         ),
     ),
 )
