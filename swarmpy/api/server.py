@@ -31,6 +31,7 @@ from swarmpy.api.resources.logs import LogsApi
 from swarmpy.api.resources.networks import NetworksApi
 from swarmpy.api.resources.nodes import NodesApi
 from swarmpy.api.resources.progress import ProgressApi
+from swarmpy.api.resources.rebalance import RebalanceApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.resources.stacks import StacksApi
@@ -183,6 +184,7 @@ class ApiServer:
             StacksApi(context),
             ProgressApi(context),
             JobRunsApi(context),
+            RebalanceApi(context),
             SummaryApi(context),
             StatsApi(context),
             VolumesApi(context),

@@ -12,7 +12,15 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Attachment, Cluster, Image, NodeDescription, RootRotation, TaskStatus
+from swarmpy.model.objects import (
+    Attachment,
+    Cluster,
+    Image,
+    NodeDescription,
+    RebalanceStatus,
+    RootRotation,
+    TaskStatus,
+)
 
 
 class Command(codec.StrictStruct, frozen=True, kw_only=True):
@@ -106,6 +114,12 @@ class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):
 
     service: str
     replace: bool = False
+
+
+class RebalanceServices(Command, frozen=True, kw_only=True, tag="rebalance-services"):
+    """POST /swarmpy/v1/rebalance. The caller plans the moves; `plans` has them by service ID."""
+
+    plans: dict[str, RebalanceStatus]
 
 
 class RemoveService(Command, frozen=True, kw_only=True, tag="remove-service"):
@@ -365,6 +379,7 @@ AnyCommand = (
     | AutoscaleService
     | RestartService
     | RunJob
+    | RebalanceServices
     | RemoveService
     | ReportTasks
     | CreateFile

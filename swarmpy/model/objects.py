@@ -353,6 +353,34 @@ RUN_ACTIVE, RUN_ENDED = "active", "ended"
 """Values of `Task.run_state`."""
 
 
+class RebalanceMove(StrictStruct, frozen=True, kw_only=True):
+    """The planned move of a task from one node to another. `order` is its place among all moves of the
+    request. `done` is set when the rebalance ends.
+    """
+
+    order: int
+    slot: int
+    task: str
+    source: str
+    target: str
+    done: bool = False
+
+
+class RebalanceStatus(StrictStruct, frozen=True, kw_only=True):
+    """A service's running or last rebalance, planned for its `spec_version` and `replicas` at the time.
+
+    `state` is running, completed, failed or cancelled. `message` explains the last two.
+    """
+
+    spec_version: int
+    replicas: int
+    moves: tuple[RebalanceMove, ...]
+    state: str = ""
+    message: str = ""
+    started_at: int = 0
+    completed_at: int = 0
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -381,6 +409,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     autoscale: AutoscaleStatus | None = None
     runs: JobRuns | None = None
     """Set for a scheduled job, which has live tasks only during a run."""
+    rebalance: RebalanceStatus | None = None
     restart_version: int = 0
     """The `spec_version` that the last `service restart` made. If it fails, it is never rolled back."""
 

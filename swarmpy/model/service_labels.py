@@ -21,6 +21,7 @@ LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "schedule-overlap": ("swarmpy.model.schedule:parse_overlap", _JOBS),
     "schedule-suspend": ("swarmpy.model.schedule:parse_suspend", _JOBS),
     "schedule-timezone": ("swarmpy.model.schedule:parse_timezone", _JOBS),
+    "skip-rebalance": ("swarmpy.model.rebalance:parse_skip", ("replicated",)),
 }
 """By name without `PREFIX`: the parser as "MODULE:FUNCTION", and the service modes that allow the label
 (empty for all). A parser takes the value, and raises ValueError with the reason and the remedy.

@@ -60,6 +60,12 @@ _RUN_PHRASES = {
     "replaced": "job run replaced",
     "skipped": "job run skipped",
 }
+_REBALANCE_PHRASES = {
+    "running": "service rebalance started",
+    "completed": "service rebalance completed",
+    "failed": "service rebalance failed",
+    "cancelled": "service rebalance cancelled",
+}
 _CLUSTER_BOOKKEEPING = frozenset(
     {
         "version",
@@ -105,10 +111,8 @@ def describe_plan(before: ClusterState, changes: Iterable[Change]) -> list[Audit
     """Return the entries for changes that the planners made on their own. A service's says why."""
     entries = []
     for entry, change in _describe(before, changes, None):
-        if change.key[0] == "service" and entry.phrase not in (
-            *_UPDATE_PHRASES.values(),
-            *_RUN_PHRASES.values(),
-        ):
+        explained = (*_UPDATE_PHRASES.values(), *_RUN_PHRASES.values(), *_REBALANCE_PHRASES.values())
+        if change.key[0] == "service" and entry.phrase not in explained:
             entry.fields["reason"] = change.cause
         entries.append(entry)
     return entries
@@ -181,6 +185,9 @@ def _service(old: Service | None, new: Service | None, command: c.AnyCommand | N
         yield AuditEntry("service created", {**fields, "mode": new.view.mode.api_name, **_summary(new)})
     elif isinstance(command, c.RestartService):
         yield AuditEntry("service restarted", fields)
+    elif (status := new.rebalance) is not None and status != old.rebalance:
+        fields |= {"moves": len(status.moves), "reason": status.message or None}
+        yield AuditEntry(_REBALANCE_PHRASES[status.state], fields, warning=status.state == "failed")
     elif old.spec != new.spec or isinstance(command, c.UpdateService):
         rolled_back = new.update is not None and new.update.state == "rollback_started"
         was, now = _summary(old), _summary(new)

@@ -27,6 +27,7 @@ from swarmpy.plan.orchestrator.restart import replacement_reason
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, new_task, service_slots
 from swarmpy.plan.orchestrator.update_index import build_update_index
+from swarmpy.plan.rebalance.notes import rebalance_notes
 from swarmpy.plan.schedule.notes import schedule_notes, status_line
 from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.scheduler.explain import (
@@ -44,6 +45,7 @@ from swarmpy.state.snapshot import ClusterState
 FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
     autoscale_notes,
     schedule_notes,
+    rebalance_notes,
 )
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 

@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
+from swarmpy.plan.orchestrator.moves import is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
 from swarmpy.state.snapshot import ClusterState
@@ -108,6 +109,7 @@ def _current_history(state: ClusterState, service: Service, slot: Slot) -> list[
         task
         for task in slot.tasks
         if not is_dirty(service, task, state.nodes.get(task.node_id))
+        and not is_withdrawn(task)
         and (
             not is_failure(task)
             or is_current_failure(service, task)

@@ -49,6 +49,7 @@ AUTOLOCK = Feature("autolocked managers", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 SCHEDULES = Feature("scheduled jobs", 1)
 RESTARTS = Feature("service restarts", 1)
+REBALANCE = Feature("service rebalances", 1)
 
 LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, schedule.LABEL: SCHEDULES}
 """The feature that each service label turns on."""
@@ -86,6 +87,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [JOBS]
         case commands.RestartService():
             return [RESTARTS]
+        case commands.RebalanceServices():
+            return [REBALANCE]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.HoldVolume() | commands.RecordVolume():

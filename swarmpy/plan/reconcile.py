@@ -21,6 +21,7 @@ from swarmpy.plan.orchestrator import drainer, enforcer, promotion, reaper, rest
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
+from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.schedule import planner as schedules
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
@@ -174,6 +175,14 @@ def _start_moves(now: int, state: ClusterState, cached: ServiceCache, limit: int
     return drainer.start_moves(now, state, cached.service, cached.slot_index, limit)
 
 
+def _rebalance(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return mover.advance(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
+
+
+def _is_rebalancing(cached: ServiceCache) -> bool:
+    return progress.is_running(cached.service)
+
+
 def _stop_first(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     return (
         stop_first.fall_back(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
@@ -202,6 +211,7 @@ STEPS = (
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
     Step(service=_advance_runs, applies_to=_is_scheduled),
+    Step(service=_rebalance, applies_to=_is_rebalancing, volatile=_is_rebalancing),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),
     Step(service=_scale, applies_to=_scalable(rolling=True)),
     Step(slot=_remove_tasks, applies_to=_is_removed),

@@ -57,7 +57,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import autoscale, codec, messages, schedule
+from swarmpy.model import autoscale, codec, messages, rebalance, schedule
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -861,6 +861,12 @@ def cron_schedules(text: str) -> None:
     except ValueError:
         return
     assert schedule.Schedule(cron).next_after(10**18) > 10**18
+
+
+@target(st.one_of(st.sampled_from(["true", "false"]), st.text(max_size=8)))
+def rebalance_opt_outs(text: str) -> None:
+    with suppress(ValueError):
+        assert str(rebalance.parse_skip(text)).lower() == text
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

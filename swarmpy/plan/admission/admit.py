@@ -23,6 +23,7 @@ from swarmpy.plan.admission import (
     tasks,
     volume,
 )
+from swarmpy.plan.admission.rebalance import rebalance
 from swarmpy.plan.admission.restart import restart
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
@@ -58,6 +59,8 @@ def _admit(
             | c.RemoveService()
         ):
             return _admit_service(now, state, command)
+        case c.RebalanceServices():
+            return rebalance(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
             return _admit_network(now, state, command)
         case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():

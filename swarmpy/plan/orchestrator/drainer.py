@@ -37,7 +37,7 @@ def finish_moves(now: int, state: ClusterState, service: Service, slot_index: Sl
         if newest.status.state == TaskState.RUNNING:
             changes += [Put(retire(task, now), f"moved: replaced by task {newest.name}") for task in older]
         elif not displaced:
-            if not _is_update(state, service, older[-1], newest):
+            if not (moves.is_rebalancing(service, newest) or _is_update(state, service, older[-1], newest)):
                 changes.append(Put(retire(newest, now), f"task {older[-1].name} no longer has to move"))
         elif waits.timed_out(newest) or waits.has_nowhere_to_go(newest):
             reason = f"stopped waiting for replacement {newest.name}, which is {newest.status.state.api_name}"

@@ -20,6 +20,8 @@ from swarmpy.state.snapshot import ClusterState
 
 STARTED_LABEL = "io.swarmpy.move-started"
 """Task label: when the move that created the task began (cluster time, ns)."""
+REBALANCE_LABEL = "io.swarmpy.rebalance-started"
+"""Task label: when the rebalance that created the task began (cluster time, ns)."""
 TIMEOUT_LABEL = "io.swarmpy.move-timeout"
 """Service label: how long a move waits for its replacement to run."""
 DEFAULT_TIMEOUT, MAX_TIMEOUT = 300 * SECOND, 24 * 3600 * SECOND
@@ -65,6 +67,19 @@ def is_move(task: Task) -> bool:
 def is_unfinished_move(task: Task) -> bool:
     """Return whether a move created the task and it has never run."""
     return is_move(task) and task.status.state != TaskState.RUNNING and not task.ran_for
+
+
+def is_rebalancing(service: Service, task: Task) -> bool:
+    """Return whether the task was created by a rebalance that has not ended."""
+    status = service.rebalance
+    if status is None or status.completed_at:
+        return False
+    return task.labels.get(REBALANCE_LABEL) == str(status.started_at)
+
+
+def is_withdrawn(task: Task) -> bool:
+    """Return whether a rebalance gave the task up before it ran. Its slot then counts as untouched."""
+    return REBALANCE_LABEL in task.labels and task.desired > TaskState.RUNNING and is_unfinished_move(task)
 
 
 def deadline(service: Service, task: Task) -> int:

@@ -11,6 +11,7 @@ from itertools import pairwise
 from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
 from swarmpy.model.objects import RUN_ENDED, Task
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.moves import is_withdrawn
 from swarmpy.plan.orchestrator.slots import Slot
 
 MAX_COUNTED_ATTEMPTS = 1000
@@ -41,7 +42,8 @@ def may_restart(slot: Slot, task: Task) -> bool:
     limit = max_attempts(task)
     if not limit or not exited_on_its_own(task):
         return True
-    attempts = [after for before, after in pairwise(slot.version_run(task)) if exited_on_its_own(before)]
+    run = (item for item in slot.version_run(task) if not is_withdrawn(item))
+    attempts = [after for before, after in pairwise(run) if exited_on_its_own(before)]
     if policy.window > 0:
         attempts = [attempt for attempt in attempts if attempt.created_at > task.state_since - policy.window]
     return len(attempts) < limit
@@ -57,6 +59,8 @@ def last_task(slot: Slot) -> Task:
     from a rolled-back update and an older task kept running and later exited.
     """
     newest = slot.newest
+    if is_withdrawn(newest):
+        newest = next((task for task in reversed(slot.tasks) if not is_withdrawn(task)), newest)
     if newest.desired <= TaskState.RUNNING:
         return newest
     # A task that was shut down takes time to stop, so compare with the time it started running.

@@ -36,6 +36,7 @@ LABEL_FLAGS: tuple[Flag, ...] = (
     ),
     _label_flag("schedule-suspend", "true|false", "Start no scheduled runs while true"),
     _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default UTC)"),
+    _label_flag("skip-rebalance", "true|false", "Keep `service rebalance` from moving the tasks"),
 )
 
 

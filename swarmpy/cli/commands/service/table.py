@@ -71,6 +71,19 @@ GROUP = CommandGroup(
             completes="service",
         ),
         Command(
+            "rebalance",
+            "Even out the tasks of services across nodes, without downtime",
+            "swarmpy.cli.commands.service.rebalance:rebalance",
+            args="[SERVICE...]",
+            count=(0, -1),
+            flags=(
+                Flag("all", BOOL, "Rebalance all services, and the total number of tasks per node"),
+                DETACH,
+                Flag("plan", BOOL, "Show the moves and change nothing"),
+            ),
+            completes="service",
+        ),
+        Command(
             "restart",
             "Replace the tasks of one or more services with a rolling update",
             "swarmpy.cli.commands.service.restart:restart",

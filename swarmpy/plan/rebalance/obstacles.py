@@ -1,0 +1,88 @@
+"""Why a rebalance leaves a service or a task where it is. Each function returns the reason, or ""."""
+
+from __future__ import annotations
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.rebalance import SKIP_LABEL
+from swarmpy.model.specs import Mount
+from swarmpy.plan.nodes import availability, is_active
+from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator.slots import is_dirty, new_task
+from swarmpy.plan.orchestrator.update import PAUSED_STATES
+from swarmpy.plan.orchestrator.update_failures import is_updating
+from swarmpy.plan.scheduler.filters import is_ready
+from swarmpy.plan.volumes.mounts import is_local, requested_volume, task_volumes, volume_mounts
+from swarmpy.state.snapshot import ClusterState
+
+
+def wrong_mode(service: Service) -> str:
+    """Return why the service's mode has nothing to even out."""
+    if service.view.is_job:
+        return "it is a job, and moving a task would start its work again"
+    return "it is global, with one task on each node" if service.view.mode.api_name == "global" else ""
+
+
+def busy(state: ClusterState, service: Service) -> str:
+    """Return which operation with a higher priority is replacing the service's tasks."""
+    if service.update is not None and service.update.state in PAUSED_STATES:
+        return "its update is paused"
+    live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
+    if is_updating(service) or any(is_dirty(service, task, state.nodes.get(task.node_id)) for task in live):
+        return "it is being updated"
+    for task in live:
+        if moves.is_displaced(state, task):
+            return f"its tasks are being moved off node {state.nodes[task.node_id].hostname}"
+    return ""
+
+
+def opted_out(service: Service) -> str:
+    """Return the reason if the service has the label that excludes it."""
+    return f"it has the label {SKIP_LABEL}=true" if service.view.labels.get(SKIP_LABEL) == "true" else ""
+
+
+def tied_to_nodes(state: ClusterState, service: Service) -> str:
+    """Return which of the service's settings would make a move lose data, requests or work."""
+    task = new_task(state.at, state, service, 1, origin="rebalance")
+    for mount in task.view.container.mounts:
+        if reason := _mount_obstacle(service, mount):
+            return reason
+    if mounts := volume_mounts(task.template):
+        here, there = (task_volumes(state, task, node_id) for node_id in "ab")
+        if here != there or len(here) < len({mount.source for mount in mounts}):
+            return "a replacement would get another volume, because a template names the task or the node"
+    host_network = any(network.target == "host" for network in task.view.networks)
+    if host_network or any(port.publish_mode == "host" for port in service.view.ports):
+        return "clients reach its tasks at their nodes' addresses (host-mode port or host network)"
+    if task.view.restart_policy.condition == "none":
+        return "its restart condition is none, and a move would run a task again"
+    return ""
+
+
+def _mount_obstacle(service: Service, mount: Mount) -> str:
+    if mount.type == "bind":
+        return "" if mount.read_only else f"its tasks can write to {mount.source} on their nodes (bind mount)"
+    if mount.type not in ("", "volume"):
+        return ""
+    if not mount.source:
+        return f"each task has an anonymous volume at {mount.target}"
+    if is_local(requested_volume(mount)):
+        return f"volume {mount.source} is local to each node (see 'swarmpy volume move')"
+    if not mount.read_only and service.view.update.order != "start-first":
+        return (
+            f"the old and the new task would both write to volume {mount.source} (if that is safe, set "
+            "--update-order start-first)"
+        )
+    return ""
+
+
+def immovable(state: ClusterState, task: Task) -> str:
+    """Return why a live task of a service without obstacles stays."""
+    if task.status.state != TaskState.RUNNING:
+        return f"it is {task.status.state.api_name}, not running"
+    node = state.nodes.get(task.node_id)
+    if node is None:
+        return "its node was removed"
+    if not is_active(node):
+        return f"node {node.hostname} is set to {availability(node).api_name}"
+    return "" if is_ready(node) else f"node {node.hostname} is not ready"
