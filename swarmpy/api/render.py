@@ -71,10 +71,13 @@ def _raw(text: str) -> msgspec.Raw:
 def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
     """Render a service. `defaults` corresponds to ?insertDefaults=true."""
     result = object_meta(item)
+    endpoint, item = _endpoint(item), item.requested
+    if item.held is not None:
+        result["HeldSince"] = timestamp(item.held.since)
     result["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
     if item.previous_spec:
         result["PreviousSpec"] = _raw(item.previous_spec)
-    result["Endpoint"] = _endpoint(item)
+    result["Endpoint"] = endpoint
     if item.update is not None:
         update: Json = {"State": item.update.state}
         if item.update.started_at:

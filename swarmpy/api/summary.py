@@ -12,6 +12,7 @@ from swarmpy.api.render import Json
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
+from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.failures import find_failing, is_failure
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -129,6 +130,7 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         failing = find_failing(now, state, service, service_slots(state, service))
     waiting = (task for task in tasks if task.status.state < TaskState.ASSIGNED)
     files, mounts = spec.task_template.container.files, spec.task_template.container.mounts
+    held = hold_status(now, state, service)
     return {
         "name": service.name,
         "stack": spec.labels.get(NAMESPACE_LABEL, ""),
@@ -143,11 +145,14 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "current": counts.current,
         "completed": counts.completed,
         "finished": 0 if counts.converged else count_finished_slots(state, service),
-        "converged": counts.converged,
+        "converged": counts.converged and not held,
         "update": update and {"state": update.state, "message": update.message},
-        "can_roll_back": bool(service.previous_spec),
+        "can_roll_back": bool(service.requested.previous_spec),
         "failing": failing.summary if failing else "",
-        "pending": next((task.status.err for task in waiting if task.desired <= TaskState.RUNNING), ""),
+        "pending": next(
+            (task.status.err for task in waiting if task.desired <= TaskState.RUNNING),
+            held.reason if held else "",
+        ),
         "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
         "networks": {network.target: "" for network in spec.task_template.networks}
         | {vip.network_id: vip.address for vip in service.vips},

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.compose import document, schema
+from swarmpy.compose import dependencies, document, schema
 from swarmpy.compose.build import set_default_context
 from swarmpy.compose.context import Context, display_name
 from swarmpy.compose.envfile import read_dotenv, read_env_file
@@ -55,6 +55,7 @@ def load(
     if not services:
         advice = "select a profile with --profile" if model.get("services") else "add one under `services`"
         raise ComposeError(services.where, f"there are no services to deploy; {advice}")
+    dependencies.resolve(services, model["services"], context)
     model["services"] = services
     return Project(model, list(context.warnings), interpolate, context.unresolved)
 

@@ -75,7 +75,7 @@ def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
         return False
     if path[0] == "environment":
         return not value and not context.variables.get(path[-1])
-    if _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:
+    if path[0] == "depends_on" or _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:
         return False
     return not value or (path[-1] in _DURATIONS and re.fullmatch(r"[0.a-z]+", value) is not None)
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarmpy.compose import build, shortforms
 from swarmpy.compose.context import Context
+from swarmpy.compose.dependencies import CONDITIONS
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError
 from swarmpy.compose.readers import (
@@ -230,6 +231,13 @@ _healthcheck = record(
     }
 )
 _env_file = record({"path": _path, "required": boolean, "format": choice("raw")}, "path")
+_dependency = record({"condition": choice(*CONDITIONS), "required": boolean, "restart": boolean})
+
+
+def _short_dependencies(node: Node, path: str, context: Context) -> None:
+    hint = "to wait for a service, write `NAME: {condition: service_started}`"
+    context.warn(node.where, f"{path} is ignored in its list form, as in Swarm: {hint}")
+
 
 SERVICE_FIELDS: dict[str, Reader] = {
     **dict.fromkeys(("image", "hostname", "user", "working_dir", "stop_signal", "isolation"), string),
@@ -243,6 +251,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "build": build.section,
     "cpus": cpus,
     "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
+    "depends_on": short_or_long(_short_dependencies, named(_dependency)),
     "deploy": _deploy,
     "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
     "environment": pairs(None),
@@ -259,7 +268,6 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "ulimits": named(_ulimit),
     "volumes": sequence(_mount),
     **ignored("container_name", "containers are named after their tasks"),
-    **ignored("depends_on", "start order is not enforced; a task that fails is restarted"),
     **ignored("expose links external_links", "services on one network reach each other by name on all ports"),
     **ignored("network_mode", "use `networks`; for the host network, an external network named host"),
     **ignored("privileged", "use cap_add"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from swarmpy.compose import dependencies
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
@@ -36,7 +37,9 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
     )
     return omit_none(
         Name=f"{scope.namespace}_{name}",
-        Labels=scope.labels(deploy) | {IMAGE_LABEL: service["image"]},
+        Labels=scope.labels(deploy)
+        | dependencies.label(service, scope.namespace)
+        | {IMAGE_LABEL: service["image"]},
         TaskTemplate=task,
         Mode=_mode(deploy),
         UpdateConfig=_rollout(deploy.get("update_config")),

@@ -81,6 +81,12 @@ def template_references(template: TaskTemplate) -> Iterator[Reference]:
     yield from ((file.kind, file.id) for file in template.container.files)
 
 
+def _service_references(item: Service) -> Iterator[Reference]:
+    yield from template_references(item.view.task_template)
+    if item.held:
+        yield from template_references(item.requested.view.task_template)
+
+
 def _by_name(item: Service | Network | Secret | Config) -> tuple[str, ...]:
     return (item.name.lower(),)
 
@@ -100,9 +106,13 @@ SERVICE: Kind[Service] = Kind(
     "service",
     Service,
     lambda item: item.name,
-    indexes={NAME_INDEX: _by_name, "network": lambda item: tuple(vip.network_id for vip in item.vips)},
-    references=lambda item: template_references(item.view.task_template),
-    redacted=("auth", "previous_auth"),
+    indexes={
+        NAME_INDEX: _by_name,
+        "network": lambda item: tuple(vip.network_id for vip in item.vips),
+        "held": lambda item: ("",) if item.held else (),
+    },
+    references=_service_references,
+    redacted=("auth", "previous_auth", "held"),
     events=_ALL_EVENTS,
 )
 TASK: Kind[Task] = Kind(

@@ -381,6 +381,16 @@ class RebalanceStatus(StrictStruct, frozen=True, kw_only=True):
     completed_at: int = 0
 
 
+class DependencyHold(StrictStruct, frozen=True, kw_only=True):
+    """A first start or an update that waits for the service's dependencies. `since` is cluster time in ns."""
+
+    since: int
+    spec: str = ""
+    """The spec of a held update; "" for a first start."""
+    spec_version: int = 0
+    auth: str = ""
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -412,11 +422,37 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     rebalance: RebalanceStatus | None = None
     restart_version: int = 0
     """The `spec_version` that the last `service restart` made. If it fails, it is never rolled back."""
+    held: DependencyHold | None = None
+    rolled_back_at: int = 0
+    """When it was rolled back while held services waited for it (cluster time, ns); 0 after an update."""
 
     @property
     def view(self) -> ServiceSpec:
         """Typed view of the spec."""
         return service_view(self.spec)
+
+    @property
+    def awaits_start(self) -> bool:
+        """Whether its first start is held, so that it must have no tasks."""
+        return self.held is not None and not self.held.spec
+
+    @property
+    def requested(self) -> Service:
+        """The service as clients see it: with a held update as its spec, and the released spec before it."""
+        if self.held is None or not self.held.spec:
+            return self
+        return msgspec.structs.replace(
+            self,
+            spec=self.held.spec,
+            spec_version=self.held.spec_version,
+            auth=self.held.auth,
+            previous_spec=self.spec,
+            previous_spec_version=self.spec_version,
+            previous_auth=self.auth,
+            update=UpdateStatus(
+                state="updating", started_at=self.held.since, message="update waiting for dependencies"
+            ),
+        )
 
 
 class PortStatus(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ _JOBS = ("replicated-job", "global-job")
 
 LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.autoscale:parse", ("replicated",)),
+    "depends-on": ("swarmpy.model.dependencies:parse", ()),
     "schedule": ("swarmpy.model.schedule:parse_cron", _JOBS),
     "schedule-catch-up": ("swarmpy.model.schedule:parse_catch_up", _JOBS),
     "schedule-history": ("swarmpy.model.schedule:parse_history", _JOBS),

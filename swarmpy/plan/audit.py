@@ -188,7 +188,11 @@ def _service(old: Service | None, new: Service | None, command: c.AnyCommand | N
     elif (status := new.rebalance) is not None and status != old.rebalance:
         fields |= {"moves": len(status.moves), "reason": status.message or None}
         yield AuditEntry(_REBALANCE_PHRASES[status.state], fields, warning=status.state == "failed")
-    elif old.spec != new.spec or isinstance(command, c.UpdateService):
+    elif command is None and old.held and not new.held:
+        yield AuditEntry("service released", fields)
+    elif old.spec != new.spec or old.held != new.held or isinstance(command, c.UpdateService):
+        if command is not None:
+            old, new = old.requested, new.requested
         rolled_back = new.update is not None and new.update.state == "rollback_started"
         was, now = _summary(old), _summary(new)
         fields["changed"] = ",".join(changed_fields(old.view, new.view))

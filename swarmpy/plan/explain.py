@@ -16,6 +16,7 @@ from swarmpy.plan import liveness, references
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
+from swarmpy.plan.dependencies.release import hold_notes
 from swarmpy.plan.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator import moves, stop_first, update
@@ -46,6 +47,7 @@ FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...]
     autoscale_notes,
     schedule_notes,
     rebalance_notes,
+    hold_notes,
 )
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
@@ -120,9 +122,11 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
     failing = find_failing(now, state, service, slots)
     summary += _failure_suffix(failing)
+    if service.held:
+        summary += f"; its {'first start' if service.awaits_start else 'update'} waits for dependencies"
     if remedy and not volume_remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif not remedy and counts.converged and failing is None:
+    elif not remedy and counts.converged and failing is None and not service.held:
         summary += ": converged"
     if is_idle(service):
         summary = f"idle: {status_line(service)}"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model import autoscale, commands, schedule
+from swarmpy.model import autoscale, commands, dependencies, schedule
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role
@@ -39,6 +39,7 @@ class Feature:
 FILES = Feature("secrets and configs", 1)
 JOBS = Feature("jobs", 1)
 AUTOSCALE = Feature("autoscaled services", 1)
+DEPENDENCIES = Feature("service dependencies", 1)
 STREAMS = Feature("streams to nodes", 1)
 READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
@@ -51,7 +52,7 @@ SCHEDULES = Feature("scheduled jobs", 1)
 RESTARTS = Feature("service restarts", 1)
 REBALANCE = Feature("service rebalances", 1)
 
-LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, schedule.LABEL: SCHEDULES}
+LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, schedule.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
 """The feature that each service label turns on."""
 
 

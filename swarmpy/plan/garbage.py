@@ -32,7 +32,7 @@ def _unused_revisions(state: ClusterState) -> set[Reference]:
     for service in state.services.rows.values():
         if not unused:
             return unused
-        for spec in (service.spec, service.previous_spec):
+        for spec in (service.spec, service.previous_spec, service.requested.spec):
             unused.difference_update(template_references(service_view(spec).task_template))
     if unused:
         templates = {task.template for task in state.tasks.rows.values() if task.status.state not in TERMINAL}

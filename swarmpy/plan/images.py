@@ -35,7 +35,8 @@ def uses(state: ClusterState) -> dict[str, list[Use]]:
     """Return the uses of each needed image by its ID, with one reason for each service."""
     reasons: dict[tuple[str, str], str] = {}
     for service in state.services:
-        for spec, reason in ((service.spec, "spec"), (service.previous_spec or "{}", "rollback")):
+        current = ((service.spec, "spec"), (service.requested.spec, "spec"))
+        for spec, reason in (*current, (service.previous_spec or "{}", "rollback")):
             reasons.setdefault((pushed_id(service_view(spec).task_template.container), service.name), reason)
     for task in state.tasks.rows.values():
         if task.status.state not in TERMINAL:

@@ -16,6 +16,7 @@ from swarmpy.plan import ca_rotation, garbage, liveness
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.cache import PlannerCache, ServiceCache
+from swarmpy.plan.dependencies import release
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.orchestrator import drainer, enforcer, promotion, reaper, restart, stop_first, update
 from swarmpy.plan.orchestrator.modes import global_, replicated
@@ -136,7 +137,7 @@ def _advance_runs(now: int, state: ClusterState, cached: ServiceCache, _limit: i
 
 
 def _scale(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:
-    if cached.mode is None or cached.service is None:
+    if cached.mode is None or cached.service is None or cached.service.awaits_start:
         return EMPTY_PLAN
     return cached.mode.scale(
         now, state, cached.service, cached.slot_index, min(limit, replicated.MAX_SLOTS_PER_PLAN)
@@ -152,7 +153,7 @@ def _reconcile_global(now: int, state: ClusterState, cached: ServiceCache, slot_
     slot = cached.slot_index.slots.get(slot_key)
     return (
         global_.reconcile_node(now, state, cached.service, str(slot_key), slot)
-        if cached.service
+        if cached.service and not cached.service.awaits_start
         else EMPTY_PLAN
     )
 
@@ -208,6 +209,7 @@ STEPS = (
     Step(cluster=standalone.plan),
     Step(unrecorded=records.record),
     Step(cluster=records.drop_lost),
+    Step(cluster=release.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
     Step(service=_advance_runs, applies_to=_is_scheduled),
@@ -233,6 +235,7 @@ STEPS = (
     Step(node_set=placement.plan_steps, independent=True),
     Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
     Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
+    Step(cluster=release.plan),  # the update of a dependency may have completed
     Step(cluster=ca_rotation.plan),
     Step(cluster=garbage.plan, independent=True),
     Step(cluster=key_rotation.plan, independent=True),

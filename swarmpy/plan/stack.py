@@ -7,14 +7,14 @@ rejected before anything changes, and the same pass yields the diff for `stack d
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 import msgspec
 
 from swarmpy.model import commands as c
-from swarmpy.model import ids
-from swarmpy.model.errors import AlreadyExists, ClusterError, NotFound
+from swarmpy.model import dependencies, ids
+from swarmpy.model.errors import AlreadyExists, ClusterError, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
@@ -75,6 +75,8 @@ class Step:
     restarts: int = 0
     """Number of tasks that will be replaced."""
     warnings: tuple[str, ...] = ()
+    stage: int = 0
+    """A step must be stored before any of a later stage is submitted."""
 
 
 class StackError(Exception):
@@ -96,13 +98,33 @@ def plan(now: int, state: ClusterState, stack: Stack, seed: str) -> list[Step]:
         draft.ensure_network(spec)
     for kind, spec, data in stack.files:
         draft.ensure_file(kind, spec, data, service_names)
-    pending = list(stack.services)
-    while pending:  # a service may need a port that a later one releases
-        rejected = [(item, error) for item in pending if (error := draft.try_deploy_service(*item))]
-        if len(rejected) == len(pending):
-            raise rejected[0][1]
-        pending = [one for one, _ in rejected]
+    _deploy_services(draft, stack)
     return draft.steps
+
+
+def _deploy_services(draft: _DeploymentDraft, stack: Stack) -> None:
+    """Add the steps of the services, each in a later stage than its dependencies. Otherwise a job's earlier
+    run could release an update that is meant to wait for its next one.
+    """
+    services = {service_view(spec).name.lower(): (spec, auth) for spec, auth in stack.services}
+    graph = {
+        name: [other for other in dependencies.from_labels(service_view(spec).labels) if other in services]
+        for name, (spec, _) in services.items()
+    }
+    if cycle := dependencies.find_cycle(graph):
+        name = service_view(services[cycle[0]][0]).name
+        raise StackError("service", name, InvalidArgument(dependencies.cycle_message(cycle)))
+    pending, stage = list(stack.services), 0
+    while pending:  # a rejected service is tried again: it may need a port that a later one releases
+        names = [service_view(spec).name.lower() for spec, _ in pending]
+        ready = [item for item, name in zip(pending, names, strict=True) if not {*graph[name]} & {*names}]
+        first = len(draft.steps)
+        rejected = {item: error for item in ready if (error := draft.try_deploy_service(*item))}
+        if len(rejected) == len(ready):
+            raise rejected[ready[0]]
+        draft.steps[first:] = [replace(step, stage=stage) for step in draft.steps[first:]]
+        deployed = {*ready} - rejected.keys()
+        pending, stage = [item for item in pending if item not in deployed], stage + 1
 
 
 def stack_services(state: ClusterState, namespace: str) -> list[Service]:
@@ -153,6 +175,8 @@ class _DeploymentDraft:
             raise StackError(kind, name, error) from None
         self.state = before.with_changes(changes, at=self.now)
         old, new = before.named(REGISTRY[kind], name), self.state.named(REGISTRY[kind], name)
+        if isinstance(old, Service) and isinstance(new, Service):
+            old, new = old.requested, new.requested
         diff = tuple(differences(old.view, new.view)) if old and new else ()
         if kind != "service" and old and new and old.id != new.id:
             diff += (Difference("Revision", old.revision, new.revision),)
@@ -164,7 +188,7 @@ class _DeploymentDraft:
         if isinstance(command, c.ReviseFile):  # services outside the stack file that use it are updated too
             for service in self.state.services:
                 if service is not (previous := before.services[service.id]):
-                    service_diff = tuple(differences(previous.view, service.view))
+                    service_diff = tuple(differences(previous.requested.view, service.requested.view))
                     self.steps.append(
                         Step(
                             "service",
@@ -173,7 +197,7 @@ class _DeploymentDraft:
                             service.id,
                             None,
                             service_diff,
-                            self._count_restarts(service),
+                            self._count_restarts(service.requested),
                         )
                     )
 
@@ -235,6 +259,7 @@ class _DeploymentDraft:
             create = c.CreateService(id=self._derive_id("service", name), spec=compact_json(spec), auth=auth)
             self.admit("service", name, "create", create)
             return
+        old = old.requested
         spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
         if policy_of(old.view) and policy_of(service_view(compact_json(spec))):
             spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one

@@ -57,7 +57,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import autoscale, codec, messages, rebalance, schedule
+from swarmpy.model import autoscale, codec, dependencies, messages, rebalance, schedule
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -867,6 +867,15 @@ def cron_schedules(text: str) -> None:
 def rebalance_opt_outs(text: str) -> None:
     with suppress(ValueError):
         assert str(rebalance.parse_skip(text)).lower() == text
+
+
+@target(_joined("db", "Job_1", ":", ",", "started", "healthy", "completed", " ", "-", "²"))
+def dependency_lists(text: str) -> None:
+    try:
+        conditions = dependencies.parse(text)
+    except ValueError:
+        return
+    assert dependencies.parse(dependencies.to_label(conditions)) == conditions
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

@@ -10,6 +10,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.failures import find_failing, is_current_failure, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -76,6 +77,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
     tasks = [task for task in state.tasks_of(service.id) if task.spec_version == service.spec_version]
     failed = [task for task in tasks if is_current_failure(service, task)]
     pending = (task for task in tasks if task.status.state == TaskState.PENDING)
+    held = hold_status(now, state, service)
     return {
         "id": service.id,
         "name": service.name,
@@ -90,6 +92,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "gave_up": has_exhausted_restarts(state, service),
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
+        "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "failing": msgspec.to_builtins(find_failing(now, state, service, service_slots(state, service))),
         "failures": [

@@ -123,11 +123,11 @@ class StacksApi:
                 command = replace(command, version=current.version if current else 0)
 
 
-def _group_key(step: stacks.Step) -> tuple[str, bool]:
+def _group_key(step: stacks.Step) -> tuple[str, bool, int]:
     """Return the batching key. Each network is its own batch, so that subnets are allocated in validated
     order.
     """
-    return (step.id if step.kind == "network" else step.kind), step.action == "remove"
+    return (step.id if step.kind == "network" else step.kind), step.action == "remove", step.stage
 
 
 def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:

@@ -79,4 +79,4 @@ def _labels(state: ClusterState, item: Task) -> dict[str, str]:
 
 def _is_up_to_date(state: ClusterState, item: Task) -> bool:
     service = state.services.get(item.service_id)
-    return service is not None and not is_dirty(service, item, state.nodes.get(item.node_id))
+    return service is not None and not is_dirty(service.requested, item, state.nodes.get(item.node_id))

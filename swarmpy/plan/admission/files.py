@@ -126,8 +126,8 @@ def _validate(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
 
 
 def _retarget_spec(service: Service, kind: Kind[Any], old_ids: set[str], new_id: str) -> str:
-    spec, prefix = parse_spec(service.spec), kind.name.title()
-    for reference in spec["TaskTemplate"]["ContainerSpec"][f"{prefix}s"]:
+    spec, prefix = parse_spec(service.requested.spec), kind.name.title()
+    for reference in spec["TaskTemplate"]["ContainerSpec"].get(f"{prefix}s", ()):
         if reference[f"{prefix}ID"] in old_ids:
             reference[f"{prefix}ID"] = new_id
     return compact_json(spec)

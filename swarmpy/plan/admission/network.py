@@ -21,6 +21,7 @@ from swarmpy.model.errors import (
     PermissionDenied,
     Unimplemented,
 )
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.network_tables import ESP_OVERHEAD
 from swarmpy.model.objects import Cluster, Network, Node, Subnet, Task
@@ -91,7 +92,7 @@ def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionR
                     "depends on it"
                 )
     for service in state.services:
-        if any(item.target == network.id for item in service.view.task_template.networks):
+        if ("network", network.id) in SERVICE.references(service):
             raise FailedPrecondition(f"network {network.id} is in use by service {service.id}")
     tasks = (task for _, task in sorted((state.task_map_in(network.id) or {}).items()))
     stopping = [task for task in tasks if task.status.state not in TERMINAL]

@@ -10,6 +10,7 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.admission import schedule
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -25,13 +26,15 @@ def restart(now: int, state: ClusterState, command: RestartService) -> tuple[lis
     forced = UpdateService(
         service=service.id, version=service.version, spec=_with_force_update(service.spec, counter)
     )
-    changes, result = services.update(now, state, forced)
-    return [
-        Put(_keep_rollback_target(service, change.item), "service restart")
-        if isinstance(change, Put) and isinstance(change.item, Service) and change.item.id == service.id
-        else change
-        for change in changes
-    ], result
+    # A restart is a repair: it runs the released spec and is never held.
+    restarted, warnings = services.apply_update(now, state, replace(service, held=None), forced)
+    held = service.held
+    if held is not None and held.spec:
+        held = replace(held, spec=_with_force_update(held.spec, counter))
+    restarted = replace(_keep_rollback_target(service, restarted), held=held)
+    return [Put(restarted, "service restart")], Result(
+        id=service.id, warnings=warnings + service_warnings(state, service, restarted)
+    )
 
 
 def _keep_rollback_target(old: Service, new: Service) -> Service:

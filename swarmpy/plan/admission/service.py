@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import CreateService, RemoveService, Result, UpdateService
 from swarmpy.model.errors import (
     AlreadyExists,
+    ClusterError,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
@@ -24,10 +25,11 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import references
-from swarmpy.plan.admission import autoscale, images, placement, schedule, validate
+from swarmpy.plan.admission import autoscale, dependencies, images, placement, schedule, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
+from swarmpy.plan.dependencies import holds
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
@@ -45,6 +47,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     images.pin(state, raw)
     text, spec = _validate(state, raw)
     placement.check_satisfiable(None, spec)
+    dependencies.check(state, None, spec)
     existing = state.service_named(spec.name)
     if existing is not None or command.id in state.services:
         raise AlreadyExists(f"name conflicts with an existing object: service {spec.name} already exists")
@@ -61,7 +64,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     if schedule.is_scheduled(None, service):
         service = schedule.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
-    return [Put(service, "service create")], Result(
+    return [Put(holds.hold_start(now, service), "service create")], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
     )
 
@@ -73,10 +76,41 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     settings restart nothing. A manual rollback swaps the current and previous specs.
     """
     service = _require_service(state, command.service)
-    raw = normalise(parse_spec(command.spec))
-    preserve_port_extensions(raw, service)
-    drop_stale_platforms(raw, service)
-    images.pin(state, raw, service.view.task_template.container.image)
+    if command.rollback == "previous":
+        _read_update(state, service, command)
+        rolled_back = holds.note_rollback(now, state, _apply_rollback(now, state, service))
+        return [Put(rolled_back, "service rollback")], Result(
+            id=service.id, warnings=service_warnings(state, service, rolled_back)
+        )
+    updated, warnings = apply_update(now, state, service, command)
+    stored = holds.hold_update(now, _relabel_released(now, state, service, updated), updated)
+    return [Put(stored, "service update")], Result(
+        id=service.id, warnings=warnings + service_warnings(state, service, updated)
+    )
+
+
+def _relabel_released(now: int, state: ClusterState, service: Service, updated: Service) -> Service:
+    """Apply label changes made during a hold to the released spec too, so that a schedule can be suspended
+    or autoscaling changed. Labels that the released spec cannot have wait for the release.
+    """
+    if not (spec := holds.relabelled_spec(service, updated)):
+        return service
+    command = UpdateService(service=service.id, version=service.version, spec=spec)
+    try:
+        applied, _ = apply_update(now, state, replace(service, held=None), command)
+    except ClusterError:
+        return service
+    return replace(service, spec=applied.spec, autoscale=applied.autoscale, runs=applied.runs)
+
+
+def _read_update(
+    state: ClusterState, service: Service, command: UpdateService
+) -> tuple[dict[str, Any], str, ServiceSpec]:
+    """Validate an update's spec, and return it parsed, as stored and as a view. Raises ClusterError."""
+    raw, latest = normalise(parse_spec(command.spec)), service.requested
+    preserve_port_extensions(raw, latest)
+    drop_stale_platforms(raw, latest)
+    images.pin(state, raw, latest.view.task_template.container.image)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")
@@ -84,23 +118,37 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         raise Unimplemented("renaming services is not supported")
     if not autoscale.is_in_sequence(service, command.version, spec):
         raise OutOfSequence
-    if command.rollback == "previous":
-        rolled_back = adopt_spec(_roll_back(now, service), service.view.replicas)
-        resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
-        _check_files(
-            state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
-        )
-        _check_mesh(state, rolled_back.view)
-        placement.check_satisfiable(service, rolled_back.view)
-        rolled_back = replace(
-            rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
-        )
-        return [Put(_start_job_iteration(now, state, service, rolled_back), "service rollback")], Result(
-            id=service.id, warnings=service_warnings(state, service, rolled_back)
-        )
+    return raw, text, spec
+
+
+def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
+    """Return the service after a manual rollback, which only discards a held update if there is one."""
+    if service.held is not None and service.held.spec:
+        return adopt_spec(replace(service, held=None), service.view.replicas)
+    rolled_back = adopt_spec(_roll_back(now, service), service.view.replicas)
+    resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
+    _check_files(
+        state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
+    )
+    _check_mesh(state, rolled_back.view)
+    placement.check_satisfiable(service, rolled_back.view)
+    rolled_back = replace(
+        rolled_back, ports=ports.resolve(state, service.id, rolled_back.view.ports, service.ports)
+    )
+    return _start_job_iteration(now, state, service, rolled_back)
+
+
+def apply_update(
+    now: int, state: ClusterState, service: Service, command: UpdateService
+) -> tuple[Service, tuple[str, ...]]:
+    """Return the service with the update in effect, whatever its dependencies do, and warnings about its
+    replica count. Raises ClusterError.
+    """
+    raw, text, spec = _read_update(state, service, command)
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
     placement.check_satisfiable(service, spec)
+    dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         previous = (service.spec, service.spec_version, service.auth)
@@ -110,7 +158,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         service,
         spec=text,
         spec_version=_next_spec_version(state, service) if changed else service.spec_version,
-        auth=command.auth or _existing_auth(service, command.auth_from),
+        auth=command.auth or _existing_auth(service.requested, command.auth_from),
         previous_spec=previous[0],
         previous_spec_version=previous[1],
         previous_auth=previous[2],
@@ -119,9 +167,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     )
     stale = command.version != service.version
     updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
-    return [Put(_start_job_iteration(now, state, service, updated), "service update")], Result(
-        id=service.id, warnings=warnings + service_warnings(state, service, updated)
-    )
+    return _start_job_iteration(now, state, service, updated), warnings
 
 
 def remove(now: int, state: ClusterState, command: RemoveService) -> AdmissionResult:

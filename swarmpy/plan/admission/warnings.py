@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
+from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
@@ -40,6 +41,7 @@ CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
     placement_warnings,
     volume_warnings,
+    dependency_warnings,
     host_conflicts.service_warnings,
 )
 

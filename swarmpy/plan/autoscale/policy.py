@@ -53,12 +53,19 @@ def targets(spec: ServiceSpec, policy: Policy) -> list[Target]:
 
 
 def with_replicas(service: Service, replicas: int) -> Service:
-    """Return the service with another replica count in its spec. Its previous spec is kept."""
+    """Return the service with another replica count in its spec and in a held one, but not the previous."""
     if replicas == service.view.replicas:
         return service
-    raw = parse_spec(service.spec)
+    held = service.held
+    if held is not None and held.spec:
+        held = replace(held, spec=_set_replicas(held.spec, replicas))
+    return replace(service, spec=_set_replicas(service.spec, replicas), held=held)
+
+
+def _set_replicas(spec: str, replicas: int) -> str:
+    raw = parse_spec(spec)
     raw["Mode"]["Replicated"]["Replicas"] = replicas
-    return replace(service, spec=compact_json(raw))
+    return compact_json(raw)
 
 
 def adopt_spec(service: Service, replicas: int) -> Service:

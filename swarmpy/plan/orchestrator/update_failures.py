@@ -10,6 +10,7 @@ from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.autoscale.policy import adopt_spec
+from swarmpy.plan.dependencies.holds import note_rollback
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
@@ -83,4 +84,4 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
         update=UpdateStatus(state=ROLLBACK_STARTED, started_at=now, message=message),
     )  # fmt: skip
-    return adopt_spec(restored, service.view.replicas)
+    return note_rollback(now, state, adopt_spec(restored, service.view.replicas))

@@ -263,7 +263,7 @@ def scale(parsed: ParsedArgs) -> int:
 
         for reference in scaled:
             try:
-                wait_for_service(client, reference, quiet=False)
+                wait_for_service(client, reference, quiet=False, skip_hold=True)
             except CommandError as error:
                 failures.append(f"{reference}: {error.message}")
     for failure in failures:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.service.dependencies import DEPENDENCIES
 from swarmpy.cli.parser import structured_values
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
@@ -34,6 +35,15 @@ LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
         "Add or update a container label",
         "Remove a container label by its key",
         LIST,
+    ),
+    (
+        "depends-on",
+        DEPENDENCIES,
+        "",
+        "Start and update only after SERVICE[:started|healthy|completed] (swarmpy extension)",
+        "Add or update a dependency, SERVICE[:started|healthy|completed] (swarmpy extension)",
+        "Remove a dependency by its service name (swarmpy extension)",
+        DEPENDENCIES,
     ),
     (
         "dns",

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any, TextIO
 
 from swarmpy.cli.client import Client, path_segment
+from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
 from swarmpy.cli.format.human import escape_control, escape_message, short_id
 from swarmpy.cli.format.output import warn
@@ -132,17 +133,25 @@ def wait_for_service(
     *,
     quiet: bool,
     manual_rollback: bool = False,
+    skip_hold: bool = False,
     now: Callable[[], float] = time.monotonic,
 ) -> bool:
     """Wait until the service has converged and stayed stable for its monitor period, or until Ctrl-C.
 
     Returns whether the change was rolled back, which is not news after a `manual_rollback`. Raises
-    CommandError if the update or rollback is paused.
+    CommandError if the update or rollback is paused, or if a dependency cannot meet its condition.
+    `skip_hold` is for changes that apply in spite of a held update.
     """
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=not sys.stdout.isatty())
-    progress = ServiceProgress(reference, writer, now, manual_rollback=manual_rollback)
+    progress = ServiceProgress(reference, writer, now, manual_rollback=manual_rollback, skip_hold=skip_hold)
     try:
         while not progress.poll(client):
+            if skip_hold and progress.held_update:
+                from swarmpy.cli.commands.stack.progress import wait_for_services
+
+                warn(f"Warning: service {reference} has a held update: its tasks run the spec from before it")
+                wait_for_services(client, [progress.held_update], quiet=quiet, skip_holds=True)
+                break
             time.sleep(POLL_INTERVAL)
     except KeyboardInterrupt:
         if not progress.converged:
@@ -161,7 +170,12 @@ class ServiceProgress:
         now: Callable[[], float],
         *,
         manual_rollback: bool = False,
+        skip_hold: bool = False,
     ) -> None:
+        self.held_update = ""
+        """With `skip_hold`, the service's ID once it is seen to have a held update."""
+        self._skip_hold = skip_hold
+        self._hold_timer: HoldTimer | None = None
         self.reference = reference
         self.converged = False
         self.outcome = OutcomeReporter(writer.report)
@@ -179,6 +193,12 @@ class ServiceProgress:
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
+        if service.get("HeldSince"):
+            self._show_hold(read_status(client, service["ID"]))
+            return False
+        if self._hold_timer is not None:
+            self._hold_timer = None
+            self._writer.update_line("dependencies", "ready")
         if schedule := (service.get("JobStatus") or {}).get("Schedule"):
             self._writer.print_line(f"scheduled job: {schedule['Summary']}")
             return True
@@ -194,6 +214,18 @@ class ServiceProgress:
             return False  # the update failed at the last moment
         self.outcome.shortfall(client, status)
         return True
+
+    def _show_hold(self, status: dict[str, Any]) -> None:
+        """Display what the service waits for. Raises CommandError if the wait is futile."""
+        if not (held := status.get("held")):
+            return
+        if self._skip_hold and not held["first_start"]:
+            self.held_update = status["id"]
+            return
+        self._hold_timer = self._hold_timer or HoldTimer()
+        if self._hold_timer.gives_up(held, self._now()):
+            raise CommandError(escape_control(f"service {status['name']}: {describe_hold(held)}"))
+        self._writer.update_line("dependencies", held["reason"])
 
     def _poll_tasks(self, client: Client, service: dict[str, Any]) -> bool:
         spec = service["Spec"]

@@ -25,7 +25,7 @@ def restart(parsed: ParsedArgs) -> int:
             failures[name] = error.message
     for name in [] if parsed.get_bool("detach") else [name for name in services if name not in failures]:
         try:
-            wait_for_service(client, name, quiet=parsed.get_bool("quiet"))
+            wait_for_service(client, name, quiet=parsed.get_bool("quiet"), skip_hold=True)
         except CommandError as error:
             failures[name] = error.message
     for name, message in failures.items():

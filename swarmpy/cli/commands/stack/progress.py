@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarmpy.cli.client import Client
+from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.human import escape_control
@@ -41,9 +42,15 @@ class RolloutProgress:
     _was_down: bool = False
     _up_since: float | None = None
     _pending_since: float | None = None
+    _hold_timer: HoldTimer = field(default_factory=HoldTimer)
 
     def observe(self, status: dict[str, Any], now: float) -> None:
         """Update the progress from the service's `status` at time `now`, in seconds."""
+        if held := status.get("held"):
+            self.text, self.unchanged = describe_hold(held), False
+            if self._hold_timer.gives_up(held, now):
+                self._fail(self.text)
+            return
         if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
             self.text, self.done = status["schedule"], True
             return
@@ -97,7 +104,12 @@ class RolloutProgress:
 
 
 def wait_for_services(
-    client: Client, ids: Iterable[str], *, quiet: bool, unchanged: Collection[str] = ()
+    client: Client,
+    ids: Iterable[str],
+    *,
+    quiet: bool,
+    unchanged: Collection[str] = (),
+    skip_holds: bool = False,
 ) -> None:
     """Wait until all services have converged. Raises CommandError listing those that failed."""
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
@@ -110,7 +122,7 @@ def wait_for_services(
             statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(waiting)})["services"]
             for status in statuses:
                 rollout = waiting[status["id"]]
-                rollout.observe(status, time.monotonic())
+                rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
                 writer.update_line(status["name"], rollout.text)
                 outcomes[status["id"]].failures(client, status)
                 if rollout.failed:
@@ -118,6 +130,7 @@ def wait_for_services(
                     hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
                         status["name"]
                     )
+                    hint = f"see 'swarmpy explain {status['name']}'" if status.get("held") else hint
                     failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
             removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed during the rollout" for key in sorted(removed))

@@ -1,0 +1,153 @@
+"""Whether a dependency meets its condition and, if not, why a service is held."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Literal
+
+from swarmpy.model import dependencies, schedule
+from swarmpy.model.dependencies import COMPLETED, HEALTHY, STARTED
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.failures import find_failing
+from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.plan.orchestrator.update import PAUSED_STATES
+from swarmpy.state.snapshot import ClusterState
+
+_GOALS = {STARTED: "to start", HEALTHY: "to be healthy", COMPLETED: "to complete"}
+
+WaitState = Literal["waiting", "stalled", "blocked"]
+_SEVERITY: tuple[WaitState, ...] = ("waiting", "stalled", "blocked")
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Why a service is held. It is "stalled" while a dependency keeps failing or has no node, and "blocked"
+    if only a user's change can release it.
+    """
+
+    state: WaitState
+    reason: str
+
+
+def conditions_of(service: Service) -> dict[str, str]:
+    """Return the conditions in the service's latest spec, by lower-case service name."""
+    return dependencies.from_labels(service.requested.view.labels)
+
+
+def mismatch(spec: ServiceSpec, condition: str) -> str:
+    """Return why a service with this spec can never meet the condition, or ""."""
+    if spec.is_job and schedule.LABEL in spec.labels:
+        return "it is a scheduled job, which does not run when it is deployed; use a job without a schedule"
+    if condition == COMPLETED and not spec.is_job:
+        return "only a job completes; give it the mode replicated-job, or use another condition"
+    if condition == HEALTHY and spec.is_job:
+        return "it is a job, which does not keep running; use the condition completed"
+    return ""
+
+
+def describe(name: str, condition: str) -> str:
+    """Return a phrase such as "db to be healthy"."""
+    return f"{name} {_GOALS[condition]}"
+
+
+def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
+    """Yield the name and condition of each dependency that holds the service back."""
+    for name, condition in conditions_of(service).items():
+        other = state.service_named(name)
+        if other is None or other.held or _obstacle(service, other, condition):
+            yield name, condition
+        else:
+            count, total = _count(state, other, condition)
+            settled = condition != HEALTHY or progress.compute_progress(state, other).converged
+            if not (0 < total <= count and settled):
+                yield name, condition
+
+
+def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
+    """Explain each unmet condition of a held service, and then those of its held dependencies."""
+    found: list[Wait] = []
+    queue, graph = [service], {service.name.lower(): list[str]()}
+    for current in queue:
+        for name, condition in unmet(state, current):
+            other = state.service_named(name)
+            wait = _diagnose(now, state, current, other, condition)
+            subject = "waiting" if current is service else f"{current.name} is waiting"
+            goal = describe(other.name if other else name, condition)
+            found.append(Wait(wait.state, f"{subject} for {goal}: {wait.reason}"))
+            graph[current.name.lower()].append(name)
+            if other is not None and other.held and name not in graph:
+                graph[name] = []
+                queue.append(other)
+    if cycle := dependencies.find_cycle(graph):  # a rollback can restore one
+        found.append(Wait("blocked", dependencies.cycle_message(cycle)))
+    return found
+
+
+def summarize(found: list[Wait]) -> Wait:
+    """Combine waits into one with the most severe state."""
+    worst = max((wait.state for wait in found), key=_SEVERITY.index, default=_SEVERITY[0])
+    return Wait(worst, "; ".join(wait.reason for wait in found if wait.state == worst))
+
+
+def _obstacle(service: Service, other: Service, condition: str) -> str:
+    """Return what rules the condition out, whatever the tasks of `other` do, or ""."""
+    if service.held is not None and other.rolled_back_at >= service.held.since:
+        return f"it was rolled back; update it again, or update {service.name} to accept it as it is"
+    return mismatch(other.requested.view, condition) or (_pause(other) if condition == HEALTHY else "")
+
+
+def _pause(service: Service) -> str:
+    status = service.requested.update
+    return f"{status.message}; update it again" if status and status.state in PAUSED_STATES else ""
+
+
+def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, int]:
+    """Return how many slots meet the condition with the current spec, and how many must."""
+    counts = progress.compute_progress(state, service)
+    if condition != STARTED:
+        return (counts.completed if condition == COMPLETED else counts.current), counts.total
+    started = {
+        task.slot_key
+        for task in state.tasks_of(service.id)
+        if task.desired == TaskState.RUNNING
+        and task.status.state in (TaskState.STARTING, TaskState.RUNNING)
+        and not is_dirty(service, task, state.nodes.get(task.node_id))
+    }
+    total = min(counts.total, 1) if service.view.is_job else counts.total
+    return len(started) + progress.count_finished_slots(state, service), total
+
+
+def _diagnose(now: int, state: ClusterState, service: Service, other: Service | None, condition: str) -> Wait:
+    if other is None:
+        return Wait("blocked", "there is no such service; create it, or remove the dependency")
+    if obstacle := _obstacle(service, other, condition):
+        return Wait("blocked", obstacle)
+    if other.held:
+        return Wait("waiting", "it waits for its own dependencies")
+    if pause := _pause(other):
+        return Wait("blocked", pause)
+    return _diagnose_tasks(now, state, other, condition)
+
+
+def _diagnose_tasks(now: int, state: ClusterState, service: Service, condition: str) -> Wait:
+    count, total = _count(state, service, condition)
+    if not total:
+        return Wait(
+            "blocked", "it has no replicas or no eligible node; change that, or remove the dependency"
+        )
+    failing = find_failing(now, state, service, service_slots(state, service))
+    exited = condition == HEALTHY and progress.count_finished_slots(state, service)
+    if exited or progress.has_exhausted_restarts(state, service):
+        cause = failing.summary if failing else "a task ended"
+        return Wait("blocked", f"{cause}, and its restart policy allows no further attempt; update it again")
+    text = f"{count}/{total} {condition}"
+    if failing is not None:
+        return Wait("stalled" if failing.looping else "waiting", f"{text}, {failing.summary}")
+    for task in state.tasks_of(service.id):
+        if task.status.state == TaskState.PENDING and task.desired <= TaskState.RUNNING and task.status.err:
+            return Wait("stalled", f"{text}, {task.status.err}")
+    return Wait("waiting", text if count < total else f"{text}, but its update has not finished")

@@ -1,0 +1,72 @@
+"""Placing holds: what admission stores for a service that has dependencies.
+
+A held update is kept beside the service's spec, not in it. The orchestrator, the allocator and the network
+tables therefore keep working from the released spec without knowing of holds.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model import dependencies
+from swarmpy.model.objects import DependencyHold, Service
+from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
+from swarmpy.plan.orchestrator.slots import spec_parts
+from swarmpy.state.snapshot import ClusterState
+
+
+def held_services(state: ClusterState) -> list[Service]:
+    """Return the services that have a hold, sorted by ID."""
+    rows = state.indexes["service", "held"].get("")
+    return sorted(rows.values(), key=lambda service: service.id) if rows else []
+
+
+def hold_start(now: int, service: Service) -> Service:
+    """Hold a new service if it has dependencies. If they are met, the same batch releases it."""
+    if not dependencies.from_labels(service.view.labels):
+        return service
+    return replace(service, held=DependencyHold(since=now))
+
+
+def hold_update(now: int, old: Service, new: Service) -> Service:
+    """Return what to store for an update from `old` to `new`: `new`, or `old` with `new` held.
+
+    Only an update that would replace tasks is held. Its replica count applies at once.
+    """
+    new_tasks = new.spec_version != old.spec_version or spec_parts(new.spec) != spec_parts(old.spec)
+    if new_tasks:
+        old, new = replace(old, rolled_back_at=0), replace(new, rolled_back_at=0)
+    if old.awaits_start:
+        return replace(new, held=DependencyHold(since=now))
+    if not new_tasks or not dependencies.from_labels(new.view.labels):
+        return replace(new, held=None)
+    since = now
+    if new.view.mode.api_name == "replicated":
+        scaled = with_replicas(old, new.view.replicas)
+        if old.held and scaled is not old and scaled.requested.view == new.view:
+            since = old.held.since  # scaling does not accept a dependency's rollback
+        old = adopt_spec(scaled, new.view.replicas)
+    return replace(
+        old, held=DependencyHold(since=since, spec=new.spec, spec_version=new.spec_version, auth=new.auth)
+    )
+
+
+def relabelled_spec(old: Service, new: Service) -> str:
+    """Return the released spec with the label changes of an update that leaves a held update's tasks as they
+    are. Return "" for any other update, and for a job that would run again.
+    """
+    latest = old.requested
+    if latest is old or spec_parts(latest.spec) != spec_parts(new.spec) or (old.view.is_job and not old.runs):
+        return ""
+    before, after, raw = latest.view.labels, new.view.labels, parse_spec(old.spec)
+    kept = {key: value for key, value in old.view.labels.items() if before.get(key) == after.get(key)}
+    raw["Labels"] = kept | {key: value for key, value in after.items() if before.get(key) != value}
+    return compact_json(raw) if before != after else ""
+
+
+def note_rollback(now: int, state: ClusterState, service: Service) -> Service:
+    """Record a rollback if held services wait for this one: the version that they await is gone."""
+    name = service.name.lower()
+    awaited = any(name in dependencies.from_labels(one.requested.view.labels) for one in held_services(state))
+    return replace(service, rolled_back_at=now) if awaited else service

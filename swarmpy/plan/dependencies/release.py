@@ -1,0 +1,74 @@
+"""Releasing holds, and reporting those that remain."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import UpdateService
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.objects import Service
+from swarmpy.plan.admission import service as services
+from swarmpy.plan.dependencies import conditions
+from swarmpy.plan.dependencies.conditions import Wait
+from swarmpy.plan.dependencies.holds import held_services
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+
+def plan(now: int, state: ClusterState) -> Plan:
+    """Release each held service whose dependencies meet their conditions."""
+    changes: list[Change] = []
+    for service in held_services(state):
+        if any(conditions.unmet(state, service)):
+            continue
+        try:
+            changes.append(Put(_released(now, state, service), "its dependencies met their conditions"))
+        except ClusterError:
+            continue  # `hold_status` reports it
+        state = state.with_changes(changes[-1:], at=now)  # the next release must not take the same port
+    return Plan(tuple(changes), now) if changes else EMPTY_PLAN
+
+
+def hold_status(now: int, state: ClusterState, service: Service) -> Wait | None:
+    """Return why the service is held, or None if it is not."""
+    return conditions.summarize(_waits(now, state, service)) if service.held else None
+
+
+def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Yield the lines of `explain` about the service's dependencies."""
+    if service.held is None:
+        goals = [conditions.describe(*item) for item in conditions.conditions_of(service).items()]
+        if goals:
+            yield f"an update that replaces tasks waits for {', '.join(goals)}"
+        return
+    subject = "first start" if service.awaits_start else "update"
+    yield from (f"{subject} held: {wait.reason}" for wait in _waits(now, state, service))
+    if not service.awaits_start:
+        yield f"new tasks run the spec from before it; `swarmpy service rollback {service.name}` discards it"
+
+
+def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
+    if found := conditions.waits(now, state, service):
+        return found
+    try:
+        _released(now, state, service)
+    except ClusterError as error:
+        return [Wait("blocked", f"it can no longer be applied: {error.message}")]
+    return [Wait("waiting", "about to be released")]
+
+
+def _released(now: int, state: ClusterState, service: Service) -> Service:
+    """Return the service without its hold. A held update is admitted again, because another service may
+    have taken its port. Raises ClusterError.
+    """
+    held = service.held
+    if held is None or not held.spec:
+        return replace(service, held=None)
+    command = UpdateService(service=service.id, version=service.version, spec=held.spec, auth=held.auth)
+    released, _ = services.apply_update(now, state, service, command)
+    if released.spec_version != service.spec_version < held.spec_version:
+        released = replace(released, spec_version=held.spec_version)  # clients know it as the job iteration
+    return replace(released, held=None)
