@@ -85,6 +85,8 @@ def _wait_for_run(client: Client, service_id: str, iteration: int, *, quiet: boo
 
 
 def _progress(status: dict[str, Any]) -> str:
+    if (held := status.get("held")) and held["first_start"]:
+        return str(held["reason"])
     counts = f"{status['completed']} out of {status['total']} complete, {status['running']} running"
     return "; ".join(filter(None, (counts, status["pending"], (status["failing"] or {}).get("summary"))))
 
