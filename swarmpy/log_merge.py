@@ -18,8 +18,8 @@ from swarmpy.model.timestamps import parse_timestamp
 
 T = TypeVar("T")
 
-MAX_BUFFERED_ITEMS, MAX_BUFFERED_BYTES = 128, 1 << 18
-"""A source's producer is blocked once it has buffered this much."""
+MAX_BUFFERED_ITEMS, MAX_BUFFERED_BYTES = 256, 1 << 18
+"""A source's producer is blocked once it has buffered this much. A batch ends at the same size."""
 WAIT_PER_ITEM = 0.001
 """Seconds of waiting that a source earns back per item. A long log stays in order; a trickle times out."""
 _ENGINE_TIME_LENGTH = len("2006-01-02T15:04:05.000000000Z")
@@ -73,8 +73,8 @@ class Source(Generic[T]):
         self._merge.unfinished.discard(self._index)
         self.release()
 
-    def pop(self) -> T:
-        """Remove the first item, which must be at the top of the merge's heap."""
+    def pop(self) -> tuple[T, int]:
+        """Remove the first item, which must be at the top of the merge's heap. Return it and its size."""
         merge = self._merge
         _, item, size = self._items.popleft()
         self._bytes -= size
@@ -84,10 +84,22 @@ class Source(Generic[T]):
         if self._items:
             heapq.heapreplace(merge.heads, (self._items[0][0], self._index))
         else:
-            heapq.heappop(merge.heads)
-            if self._index in merge.awaited:
-                merge.blocking.add(self._index)
-        return item
+            self._leave_heap()
+        return item, size
+
+    def pop_all(self) -> list[T]:
+        """Remove and return all items. No other source may have any."""
+        items = [item for _, item, _ in self._items]
+        self.discard()
+        self.wait_left = min(self.wait_left + WAIT_PER_ITEM * len(items), self._merge.max_wait)
+        self._leave_heap()
+        return items
+
+    def _leave_heap(self) -> None:
+        merge = self._merge
+        heapq.heappop(merge.heads)
+        if self._index in merge.awaited:
+            merge.blocking.add(self._index)
 
     def discard(self) -> None:
         """Drop the buffered items and unblock the producer."""
@@ -114,15 +126,15 @@ class LogMerge(Generic[T]):
         self.changed = asyncio.Event()
         self.closed = False
 
-    async def items(self, *, backlog_only: bool = False) -> AsyncIterator[T]:
-        """Yield items until the buffers are empty and all sources have finished.
+    async def batches(self, *, backlog_only: bool = False) -> AsyncIterator[list[T]]:
+        """Yield the items that are ready, until the buffers are empty and all sources have finished.
 
-        With `backlog_only`, it is enough that none is awaited.
+        No item waits for a batch to fill. With `backlog_only`, it is enough that no source is awaited.
         """
         pending = self.awaited if backlog_only else self.unfinished
         while self.heads or pending:
             if self.heads and not self.blocking:
-                yield self.sources[self.heads[0][1]].pop()
+                yield self._take_batch()
             else:
                 await self._wait()
 
@@ -132,6 +144,19 @@ class LogMerge(Generic[T]):
         self.heads.clear()
         for source in self.sources:
             source.discard()
+
+    def _take_batch(self) -> list[T]:
+        if len(self.heads) == 1:  # nothing to merge, as on a node with one of the tasks
+            return self.sources[self.heads[0][1]].pop_all()
+        batch: list[T] = []
+        total = 0
+        while self.heads and not self.blocking:
+            item, size = self.sources[self.heads[0][1]].pop()
+            batch.append(item)
+            total += size
+            if len(batch) >= MAX_BUFFERED_ITEMS or total >= MAX_BUFFERED_BYTES:
+                break
+        return batch
 
     async def _wait(self) -> None:
         """Wait for a change. If items are held back meanwhile, charge the time to the blocking sources."""

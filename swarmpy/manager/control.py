@@ -147,8 +147,8 @@ class ManagerControl:
         """Call `watcher` on every change to the local cluster state."""
         return self._store.watch(watcher)
 
-    def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Stream the merged logs of `tasks`."""
+    def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[list[TaskLogFrame]]:
+        """Stream the merged logs of `tasks`, in batches."""
         return self._broker.read(tasks, query)
 
     def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:

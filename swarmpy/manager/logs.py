@@ -36,6 +36,8 @@ logger = logging.getLogger(__name__)
 
 MAX_NODE_WAIT = 5.0
 """Seconds for which a slow node may delay the other nodes' lines. Longer than an agent waits for a task."""
+MAX_BATCH_FRAMES = 4096
+"""Frames read from one message. Agents send far fewer, and more would block the event loop."""
 SUBSCRIBE_TIMEOUT = 10.0
 """Seconds allowed for the leader to forward a subscription, and again for the agents to connect back."""
 RECONNECT_WAIT = 1.5
@@ -73,8 +75,8 @@ class LogBroker:
 
     # ------------------------------------------------------------ requesting manager
 
-    async def read(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
-        """Yield the tasks' log frames, until every node has finished or indefinitely if following.
+    async def read(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[list[TaskLogFrame]]:
+        """Yield batches of the tasks' log frames, until every node has finished or indefinitely if following.
 
         Existing lines come in the order of their timestamps, and later ones as they arrive.
         """
@@ -96,8 +98,8 @@ class LogBroker:
         self._subscriptions[key] = subscription
         watchdog = asyncio.create_task(self._request_logs(key, subscription, query))
         try:
-            async for frame in merge.items():
-                yield frame
+            async for frames in merge.batches():
+                yield frames
         finally:
             watchdog.cancel()
             del self._subscriptions[key]
@@ -182,15 +184,19 @@ class LogBroker:
             raise RemoteError("AlreadyExists", "this node has already published to the log subscription")
         subscription.channels.add(channel)
         subscription.connected.add(node)
-        allowed, source, complete = set(subscription.nodes[node]), subscription.sources[node], False
+        services = {task_id: self._service_of(task_id) for task_id in subscription.nodes[node]}
+        source, complete = subscription.sources[node], False
         if subscription.follow and hello.get("merged") is not True:
             source.release()  # an agent on 0.1.0 does not say where its existing lines end
         try:
+            if hello.get("batches") is True:  # an agent on 0.1.0 takes any message for a disconnect
+                with suppress(TransportError):  # it may have sent a short log and closed the channel
+                    await channel.send({"batches": True})
             while True:
                 body = await channel.recv()
-                if (frame := self._parse_frame(node, body, allowed)) is not None:
+                for frame in _parse_frames(node, body, services):
                     await source.put(frame.time, frame, len(frame.data))
-                elif body.get("live") is True:
+                if body.get("live") is True:
                     source.release()
                 elif body.get("end") is True:
                     complete = True
@@ -203,23 +209,6 @@ class LogBroker:
                 source.finish()
             else:  # report a broken stream, so that truncated logs do not look complete
                 await self._mark_unavailable(subscription, node)
-
-    def _parse_frame(self, node: str, body: Body, allowed: set[str]) -> TaskLogFrame | None:
-        """Return the frame if it belongs to a requested task, or None for anything else, such as an end
-        marker.
-        """
-        task_id, data, problem = body.get("task"), body.get("data", b""), str(body.get("problem", ""))
-        if task_id not in allowed or not isinstance(data, bytes) or not (data or problem):
-            return None
-        return TaskLogFrame(
-            task_id=str(task_id),
-            node_id=node,
-            service_id=self._service_of(str(task_id)),
-            stream="stderr" if problem or body.get("stream") == "stderr" else "stdout",
-            data=data,
-            time=str(body.get("time", "")),
-            problem=problem,
-        )
 
     def _service_of(self, task_id: str) -> str:
         task = self._store.state.tasks.get(task_id)
@@ -245,3 +234,18 @@ class LogBroker:
             for node, tasks in body["nodes"].items()
         }
         return {"missing": await self._notifier.notify(messages)}
+
+
+def _parse_frames(node: str, body: Body, services: dict[str, str]) -> list[TaskLogFrame]:
+    """Return the valid frames in an agent's message. `services` has each requested task's service."""
+    batch = body.get("batch")
+    frames = []
+    for item in batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else (body,):
+        if not isinstance(item, dict):
+            continue
+        task_id, data, problem = str(item.get("task")), item.get("data", b""), str(item.get("problem", ""))
+        if task_id in services and isinstance(data, bytes) and (data or problem):
+            stream = "stderr" if problem or item.get("stream") == "stderr" else "stdout"
+            time = str(item.get("time", ""))
+            frames.append(TaskLogFrame(task_id, node, services[task_id], stream, data, time, problem))
+    return frames

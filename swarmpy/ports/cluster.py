@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+import msgspec
+
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
@@ -27,11 +29,10 @@ class ManagersView:
     reachable: frozenset[str]
 
 
-@dataclass(frozen=True, slots=True)
-class TaskLogFrame:
+class TaskLogFrame(msgspec.Struct, frozen=True, gc=False):
     """A chunk of a task's output or, if `problem` is set, a notice of missing output.
 
-    `time` is the Engine's timestamp of the line, if it has one.
+    `time` is the Engine's timestamp of the line, if it has one. There is one per line, hence a Struct.
     """
 
     task_id: str
@@ -88,7 +89,7 @@ class ControlPlane(Protocol):
         Returns an unsubscribe function. `watcher` must not raise or block.
         """
 
-    def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
+    def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[list[TaskLogFrame]]:
         """Stream the merged logs of `tasks` (full IDs). With `query.follow`, continues until closed."""
 
     def open_stream(self, node: Node, kind: str, params: Body) -> AbstractAsyncContextManager[Stream]:

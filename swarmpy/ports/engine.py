@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+import msgspec
+
 from swarmpy.model.usage import Counters
 from swarmpy.ports.system import Instant
 
@@ -83,8 +85,7 @@ class EngineEvent:
     labels: Mapping[str, str]
 
 
-@dataclass(frozen=True, slots=True)
-class LogFrame:
+class LogFrame(msgspec.Struct, frozen=True, gc=False):
     """A chunk of a container's output. `stream` is stdout or stderr; `time` is set if requested."""
 
     stream: str

@@ -185,15 +185,13 @@ class FakeControl:
             pass
         return self.current
 
-    async def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[TaskLogFrame]:
+    async def logs(self, tasks: tuple[str, ...], query: LogQuery) -> AsyncIterator[list[TaskLogFrame]]:
         self.queries.append(query)
         await self._count(1)
         try:
-            for frame in self.frames:
-                if not frame.task_id or frame.task_id in tasks:
-                    yield frame
+            yield [frame for frame in self.frames if not frame.task_id or frame.task_id in tasks]
             while query.follow:
-                yield await self.follow.get()
+                yield [await self.follow.get()]
         finally:
             await self._count(-1)
 

@@ -143,7 +143,7 @@ def placed(*nodes: str) -> Store:
 
 async def gathered(broker: LogBroker, *nodes: str) -> list[TaskLogFrame]:
     tasks = tuple(f"t-{node}" for node in nodes)
-    return [frame async for frame in broker.read(tasks, LogQuery(stdout=True, stderr=True))]
+    return [frame async for frames in broker.read(tasks, LogQuery()) for frame in frames]
 
 
 def problems(frames: list[TaskLogFrame]) -> list[str]:

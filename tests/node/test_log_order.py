@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import aclosing
+from typing import TypeVar
 
 import pytest
 
@@ -15,6 +17,15 @@ from swarmpy.sim.fakes.containers import Behaviour
 from tests.manager.fakes import pipe
 from tests.manager.test_unresponsive_nodes import READER, CountingEntropy, in_virtual_time, placed, stop_jobs
 from tests.node.test_broken_log import ClusterHarness
+
+T = TypeVar("T")
+
+
+async def flat(batches: AsyncIterator[list[T]]) -> AsyncIterator[T]:
+    async with aclosing(batches):
+        async for batch in batches:
+            for item in batch:
+                yield item
 
 
 def stamp(nanos: int) -> str:
@@ -40,7 +51,7 @@ def test_long_logs_stay_in_order_beyond_the_wait_limit() -> None:
             asyncio.ensure_future(produce(one, range(n, 3000, 3), n * 0.0004))
             for n, one in enumerate(merge.sources)
         ]
-        assert [item async for item in merge.items()] == list(range(3000))
+        assert [item async for item in flat(merge.batches())] == list(range(3000))
         await asyncio.gather(*jobs)
 
     assert in_virtual_time(merge_all) > 0.5
@@ -55,7 +66,7 @@ def test_slow_source_delays_the_others_for_a_bounded_time(pause: float) -> None:
             asyncio.ensure_future(one)
             for one in (produce(slow, range(100), pause), produce(fast, range(100, 900)))
         ]
-        async with aclosing(merge.items()) as items:
+        async with aclosing(flat(merge.batches())) as items:
             while await anext(items) != 899:
                 pass
         await stop_jobs(jobs)
@@ -82,6 +93,44 @@ def test_producer_is_blocked_until_the_merge_is_closed(size: int, limit: int) ->
     in_virtual_time(fill)
 
 
+@pytest.mark.parametrize(("size", "longest"), [(1, MAX_BUFFERED_ITEMS), (MAX_BUFFERED_BYTES // 2, 2)])
+def test_batches_are_bounded(size: int, longest: int) -> None:
+    async def merge_all() -> None:
+        merge = LogMerge[int](4, max_wait=1)
+        for source in merge.sources:
+            await produce(source, range(longest), size=size)
+        assert [len(batch) async for batch in merge.batches()] == [longest] * 4
+
+    in_virtual_time(merge_all)
+
+
+def test_manager_accepts_batches_and_keeps_only_the_nodes_own_frames() -> None:
+    async def read() -> None:
+        jobs, own = [], {"task": "t-a", "data": b"own"}
+
+        async def agent(key: str) -> None:
+            mine, theirs = pipe(Peer("a", "worker", "c", "2"), READER)
+            jobs.append(
+                asyncio.ensure_future(broker.serve_publish(theirs, {"subscription": key, "batches": True}))
+            )
+            assert await mine.recv() == {"batches": True}
+            await mine.send({"batch": [own, {**own, "task": "t-b"}, {**own, "data": "text"}, 7, own]})
+            await mine.send({"end": True})
+            await mine.close()
+
+        async def call(_method: str, body: Body) -> Body:
+            if "query" in body:
+                jobs.append(asyncio.ensure_future(agent(body["subscription"])))
+            return {}
+
+        broker = LogBroker(placed("a", "b"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict))
+        received = [(item.task_id, item.data) async for item in flat(broker.read(("t-a",), LogQuery()))]
+        assert received == [("t-a", b"own")] * 2
+        await stop_jobs([*jobs, *broker._background])
+
+    in_virtual_time(read)
+
+
 @pytest.mark.parametrize("follow", [False, True])
 def test_agent_of_the_first_release_loses_and_delays_nothing(follow: bool) -> None:
     """It interleaves its tasks' lines, and never says that it is live."""
@@ -104,7 +153,7 @@ def test_agent_of_the_first_release_loses_and_delays_nothing(follow: bool) -> No
             return {}
 
         broker = LogBroker(placed("a", "b"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict))
-        async with aclosing(broker.read(("t-a", "t-b"), LogQuery(follow=follow))) as frames:
+        async with aclosing(flat(broker.read(("t-a", "t-b"), LogQuery(follow=follow)))) as frames:
             received = [await anext(frames) for _ in range(2 * len(sent))]
         for node in "ab":
             assert [int(frame.data) for frame in received if frame.node_id == node] == sent
@@ -125,7 +174,7 @@ def test_existing_lines_are_merged_across_tasks_and_nodes(tail: int, follow: boo
     async def read() -> None:
         control, clock = context.control("m1"), asyncio.get_running_loop().time
         tasks, started = tuple(task.id for task in (await control.read_state()).tasks), clock()
-        async with aclosing(control.logs(tasks, LogQuery(tail=tail, follow=follow))) as frames:
+        async with aclosing(flat(control.logs(tasks, LogQuery(tail=tail, follow=follow)))) as frames:
             received = [await anext(frames) for _ in range(5 * (count if tail < 0 else tail))]
         assert [frame.time for frame in received] == sorted(frame.time for frame in received)
         assert len({(frame.task_id, frame.data) for frame in received}) == len(received)

@@ -30,11 +30,11 @@ class Follower:
         reader = _LogReader(control, LogQuery(follow=True), await control.read_state(), NAME)
         async with reader:
             reader.begin(())
-            while (frame := await reader.next()) is not None:
-                if frame.problem:
-                    self.problems.append(frame.problem)
-                else:
-                    self.lines[frame.task_id, frame.data.decode().strip()] += 1
+            while (frames := await reader.next()) is not None:
+                self.problems += [frame.problem for frame in frames if frame.problem]
+                self.lines.update(
+                    (frame.task_id, frame.data.decode().strip()) for frame in frames if not frame.problem
+                )
 
     def tasks(self) -> int:
         return len({task for task, _ in self.lines})

@@ -7,7 +7,6 @@ import math
 import re
 import struct
 from collections.abc import AsyncIterator, Iterable, Mapping
-from dataclasses import replace
 from typing import Any
 
 from swarmpy.model.timestamps import parse_timestamp
@@ -210,7 +209,7 @@ async def tty_frames(chunks: AsyncIterator[bytes], timestamps: bool) -> AsyncIte
     async for piece in split_lines(chunks, MAX_TTY_LINE):
         frame = LogFrame("stdout", piece, time) if time else _log_frame("stdout", piece, timestamps)
         if frame.time:
-            frame = replace(frame, data=frame.data.replace(f"{frame.time} ".encode(), b""))
+            frame = LogFrame(frame.stream, frame.data.replace(f"{frame.time} ".encode(), b""), frame.time)
         time = "" if piece.endswith(b"\n") else frame.time
         yield frame
 

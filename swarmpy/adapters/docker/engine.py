@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 EVENT_ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
 
-LOG_FRAMES_PER_YIELD = 64
+LOG_FRAMES_PER_YIELD = 256
 """Log frames delivered before yielding to the event loop."""
 
 

@@ -10,6 +10,7 @@ import asyncio
 import struct
 from collections.abc import Coroutine, Iterator
 from dataclasses import replace
+from io import BytesIO
 from typing import Any
 
 from aiohttp import web
@@ -28,11 +29,10 @@ from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.snapshot import ClusterState
 
 STDOUT, STDERR, SYSTEM = 1, 2, 3
-MAX_BUFFERED_FRAMES = 64
-MAX_WRITE_BYTES = 1 << 16
-"""Lines that are already queued are written together, up to about this size."""
+MAX_BUFFERED_BATCHES = 2
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 16.0
 """Exponential backoff, in seconds, for resubscribing to a node that was lost while following logs."""
+_FRAME_HEADER = struct.Struct(">BxxxL")
 INCOMPLETE_WARNING = (
     "Error grabbing logs: warning: incomplete log stream. "
     "some logs could not be retrieved for the following reasons: {reasons}\n"
@@ -98,7 +98,7 @@ class _LogReader:
 
     def __init__(self, control: ControlPlane, query: LogQuery, state: ClusterState, service: str) -> None:
         self._control, self._query, self._state, self._service = control, query, state, service
-        self._frames: asyncio.Queue[TaskLogFrame | None] = asyncio.Queue(MAX_BUFFERED_FRAMES)
+        self._frames: asyncio.Queue[list[TaskLogFrame] | None] = asyncio.Queue(MAX_BUFFERED_BATCHES)
         self._jobs: set[asyncio.Task[None]] = set()
         self._known_tasks: set[str] = set()
         self._active_reads = 0
@@ -128,14 +128,9 @@ class _LogReader:
         self._jobs.add(job)
         job.add_done_callback(self._jobs.discard)
 
-    async def next(self) -> TaskLogFrame | None:
-        """Return the next frame, or None at the end."""
+    async def next(self) -> list[TaskLogFrame] | None:
+        """Return the next batch of frames, or None at the end."""
         return await self._frames.get()
-
-    @property
-    def has_next(self) -> bool:
-        """Whether `next` would return without waiting."""
-        return not self._frames.empty()
 
     def _read(self, tasks: tuple[str, ...], query: LogQuery, delay: float = 0.0) -> None:
         self._active_reads += 1
@@ -144,25 +139,28 @@ class _LogReader:
     async def _pump(self, tasks: tuple[str, ...], query: LogQuery, delay: float) -> None:
         await asyncio.sleep(delay)
         try:
-            async for frame in self._control.logs(tasks, query):
-                await self._handle_frame(frame)
+            async for frames in self._control.logs(tasks, query):
+                await self._frames.put(
+                    [frame for frame in frames if await self._track(frame)] if query.follow else frames
+                )
         except ClusterError as error:
             task = self._state.tasks.get(tasks[0])
             node, service = (task.node_id, task.service_id) if task else ("", "")
             await self._frames.put(
-                TaskLogFrame(tasks[0], node, service, "stderr", b"", problem=error.message)
+                [TaskLogFrame(tasks[0], node, service, "stderr", b"", problem=error.message)]
             )
         self._active_reads -= 1
         if not self._active_reads and not self._service:
             await self._frames.put(None)
 
-    async def _handle_frame(self, frame: TaskLogFrame) -> None:
+    async def _track(self, frame: TaskLogFrame) -> bool:
+        """Track a followed log and resume it after a lost node. Return False for a repeated problem."""
         task_id = frame.task_id
         if not frame.problem:
             self._last_problem.pop(task_id, None)
             self._retry_delays.pop(task_id, None)
             self._last_time[task_id] = sort_key(frame.time) or self._last_time.get(task_id, "")
-        elif self._query.follow:
+        else:
             if frame.node_unreachable and await self._is_desired_running(task_id):
                 retry_query = self._query
                 if (last := self._last_time.get(task_id)) is not None:
@@ -171,9 +169,9 @@ class _LogReader:
                 self._retry_delays[task_id] = min(2 * delay, MAX_RETRY_DELAY)
                 self._read((task_id,), retry_query, delay)
             if self._last_problem.get(task_id) == frame.problem:
-                return
+                return False
             self._last_problem[task_id] = frame.problem
-        await self._frames.put(frame)
+        return True
 
     async def _is_desired_running(self, task_id: str) -> bool:
         task = (await self._newer_state(-1)).tasks.get(task_id)
@@ -214,23 +212,24 @@ async def _stream(
     timestamps = body.loose_flag(request, "timestamps")
     await response.prepare(request)
     problems: list[str] = []
-    output = bytearray()
     async with reader:
         reader.begin(tasks)
-        while (frame := await reader.next()) is not None:
-            if frame.problem and frame.problem not in problems:
-                problems.append(frame.problem)
-            if follow or not frame.problem:
-                time = (frame.time or render.timestamp(clock.now())) if timestamps else ""
-                for stream, line in format_lines(frame, time=time, details=details):
-                    output += line if tty else mux_frame(stream, line)
-            if output and (len(output) >= MAX_WRITE_BYTES or not reader.has_next):
+        while (frames := await reader.next()) is not None:
+            output = bytearray()
+            for frame in frames:
+                if frame.problem and frame.problem not in problems:
+                    problems.append(frame.problem)
+                if follow or not frame.problem:
+                    time = (frame.time or render.timestamp(clock.now())) if timestamps else ""
+                    for stream, line in format_lines(frame, time=time, details=details):
+                        output += line if tty else mux_frame(stream, line)
+            if output:
                 await response.write(bytes(output))
-                output.clear()
+    warning = b""
     if problems and not follow:
         line = INCOMPLETE_WARNING.format(reasons="; ".join(problems)).encode()
-        output += line if tty else mux_frame(SYSTEM, line)
-    await response.write_eof(bytes(output))
+        warning = line if tty else mux_frame(SYSTEM, line)
+    await response.write_eof(warning)
     return response
 
 
@@ -247,19 +246,10 @@ def format_lines(frame: TaskLogFrame, *, details: bool, time: str = "") -> Itera
             f"com.docker.swarm.node.id={frame.node_id},com.docker.swarm.service.id={frame.service_id},"
             f"com.docker.swarm.task.id={frame.task_id} "
         ).encode()
-    for line in _lines(data):
+    for line in BytesIO(data):  # unlike splitlines, it does not end a line at a carriage return
         yield stream, prefix + line
 
 
 def mux_frame(stream: int, line: bytes) -> bytes:
     """Prefix `line` with Docker's 8-byte header: stream, three zero bytes, length."""
-    return struct.pack(">BxxxL", stream, len(line)) + line
-
-
-def _lines(data: bytes) -> Iterator[bytes]:
-    """Split after each newline. A carriage return does not end a line."""
-    pieces = data.split(b"\n")
-    for piece in pieces[:-1]:
-        yield piece + b"\n"
-    if pieces[-1]:
-        yield pieces[-1]
+    return _FRAME_HEADER.pack(stream, len(line)) + line

@@ -63,16 +63,16 @@ def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     buffer = bytearray()
     for chunk in chunks:
         buffer += chunk
-        while len(buffer) >= FRAME_HEADER.size:
-            stream, length = FRAME_HEADER.unpack_from(buffer)
+        offset = 0
+        while (start := offset + FRAME_HEADER.size) <= len(buffer):
+            stream, length = FRAME_HEADER.unpack_from(buffer, offset)
             if stream > SYSTEM_ERR or length > MAX_FRAME_SIZE:
                 raise CommandError(f"Unrecognized input header: {stream}")
-            end = FRAME_HEADER.size + length
-            if len(buffer) < end:
+            if start + length > len(buffer):
                 break
-            message = bytes(buffer[FRAME_HEADER.size : end])
-            del buffer[:end]
-            yield stream, message
+            offset = start + length
+            yield stream, bytes(buffer[start:offset])
+        del buffer[:offset]
     if buffer:
         raise CommandError("the log stream from the daemon ended in the middle of a line")
 
@@ -92,11 +92,15 @@ def logs(parsed: ParsedArgs) -> int:
         for chunk in chunks:
             _write(STDOUT, chunk)
         return 0
-    formatter = _LogFormatter(Client(parsed.host), parsed, _slot_width(kind, target))
-    for stream, message in read_frames(chunks):
-        if stream == SYSTEM_ERR:
-            raise CommandError(f"error from daemon in stream: {message.decode(errors='replace').strip()}")
-        _write(stream, message if parsed.get_bool("raw") else formatter.format_line(message))
+    formatter = _LogFormatter(client, parsed, _slot_width(kind, target))
+    raw, output = parsed.get_bool("raw"), _Output()
+    try:
+        for stream, message in read_frames(output.flush_between(chunks)):
+            if stream == SYSTEM_ERR:
+                raise CommandError(f"error from daemon in stream: {message.decode(errors='replace').strip()}")
+            output.add(stream, message if raw else formatter.format_line(message))
+    finally:
+        output.flush()
     return 0
 
 
@@ -140,39 +144,65 @@ def _write(stream: int, data: bytes) -> None:
     target.buffer.flush()
 
 
+class _Output:
+    """Joins consecutive lines of one stream into a single write."""
+
+    def __init__(self) -> None:
+        self._stream = STDOUT
+        self._lines: list[bytes] = []
+
+    def add(self, stream: int, line: bytes) -> None:
+        """Queue a line for stdout or stderr."""
+        if stream != self._stream:
+            self.flush()
+            self._stream = stream
+        self._lines.append(line)
+
+    def flush(self) -> None:
+        """Write the queued lines."""
+        lines, self._lines = self._lines, []
+        if lines:
+            _write(self._stream, b"".join(lines))
+
+    def flush_between(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield `chunks`, and flush before waiting for the next one."""
+        for chunk in chunks:
+            yield chunk
+            self.flush()
+
+
 class _LogFormatter:
-    """Prefixes log lines with their task name. Needs its own client, as the log stream occupies the other
-    connection.
-    """
+    """Prefixes log lines with their task name."""
 
     def __init__(self, client: Client, parsed: ParsedArgs, slot_width: int) -> None:
         self._client = client
         self._parsed = parsed
         self._slot_width = slot_width
         self._names = NameResolver(client, not parsed.get_bool("no-resolve"))
-        self._prefixes: dict[tuple[str, ...], str] = {}
+        self._has_timestamp = parsed.get_bool("timestamps")
+        self._prefixes: dict[bytes, bytes] = {}
+        """By the DETAILS of a message, which are the same for all lines of a task."""
 
     def format_line(self, message: bytes) -> bytes:
         """Format a `[TIME ]DETAILS TEXT` message for display."""
-        has_timestamp = self._parsed.get_bool("timestamps")
-        parts = message.split(b" ", 2 if has_timestamp else 1)
-        if len(parts) < (3 if has_timestamp else 2):
+        start = message.find(b" ") + 1 if self._has_timestamp else 0
+        details, separator, text = message[start:].partition(b" ")
+        prefix = self._prefixes.get(details) or self._format_details(details)
+        if not (separator and prefix):
             raise CommandError(f"invalid context in log message: {message.decode(errors='replace').rstrip()}")
-        timestamp = [parts.pop(0).decode()] if has_timestamp else []
-        details = _parse_details(parts[0].decode(errors="replace"))
-        ids = tuple(details.pop(key, "") for key in _ID_KEYS)
-        if not all(ids):
-            raise CommandError(f"invalid context in log message: {message.decode(errors='replace').rstrip()}")
-        columns = [*timestamp, f"{self._prefix(ids)}    |"]
-        if self._parsed.get_bool("details"):
-            columns = [*columns, ",".join(f"{key}={details[key]}" for key in sorted(details))]
-        return " ".join([*columns, ""]).encode() + parts[1]
+        return message[:start] + prefix + text
 
-    def _prefix(self, ids: tuple[str, ...]) -> str:
-        cached = self._prefixes.get(ids)
-        if cached is None:
-            cached = self._prefixes[ids] = self._build_prefix(*ids)
-        return cached
+    def _format_details(self, encoded: bytes) -> bytes:
+        """Build and cache the prefix for `encoded`. Return b"" if an ID is missing."""
+        details = _parse_details(encoded.decode(errors="replace"))
+        ids = [details.pop(key, "") for key in _ID_KEYS]
+        if not all(ids):
+            return b""
+        prefix = f"{self._build_prefix(*ids)}    | "
+        if self._parsed.get_bool("details"):
+            prefix += ",".join(f"{key}={details[key]}" for key in sorted(details)) + " "
+        self._prefixes[encoded] = prefix.encode()
+        return self._prefixes[encoded]
 
     def _build_prefix(self, node: str, service: str, task: str) -> str:
         try:
