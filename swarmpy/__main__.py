@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 
@@ -11,7 +12,9 @@ def main() -> int:
         from swarmpy.cli.main import main as run
     except KeyboardInterrupt:
         return 130
-    return run()
+    status = run()
+    gc.freeze()  # the interpreter's final collections would take a tenth of a short command's time
+    return status
 
 
 if __name__ == "__main__":

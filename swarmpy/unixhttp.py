@@ -1,4 +1,4 @@
-"""Blocking HTTP over a Unix socket. Standard library only, because the CLI imports it on every start."""
+"""Blocking HTTP over a Unix socket. Standard library only."""
 
 from __future__ import annotations
 

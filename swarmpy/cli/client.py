@@ -1,19 +1,19 @@
-"""HTTP client for the daemon, on this machine or over ssh: sequential requests, and streaming."""
+"""HTTP client for the daemon, on this machine or over ssh: a connection per request, and streaming."""
 
 from __future__ import annotations
 
 import json
 import os
 import socket
-from collections.abc import Iterator
-from contextlib import suppress
-from http.client import HTTPException, HTTPResponse
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from swarmpy.cli.format.daemon_errors import rewrite_docker_commands
+from swarmpy.cli.http1 import ProtocolError, Response, send_request
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.unixhttp import UnixHTTPConnection
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
@@ -65,42 +65,43 @@ def socket_path(host: str) -> str:
     return path
 
 
-def _new_connection(host: str, timeout: float) -> UnixHTTPConnection:
+def _connector(host: str) -> Callable[[float], socket.socket]:
+    """Return a function that connects to `host` with a timeout. Raises CommandError for a bad address."""
     if is_remote(host):
-        from swarmpy.cli.ssh.tunnel import SshHTTPConnection
+        from swarmpy.cli.ssh.address import parse_address
+        from swarmpy.cli.ssh.tunnel import connect
 
-        return SshHTTPConnection(host, timeout)
-    return UnixHTTPConnection(socket_path(host), timeout, "swarmpy")
+        return partial(connect, parse_address(host))
+    return partial(_connect_unix, socket_path(host))
+
+
+def _connect_unix(path: str, timeout: float) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock.settimeout(timeout)
+    try:
+        sock.connect(path)
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
 
 class Client:
-    """API client for one daemon. Not thread-safe. `timeout` is in seconds."""
+    """API client for one daemon. `timeout` is in seconds."""
 
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
         self.host = resolve_host(host)
         self._timeout = timeout or REQUEST_TIMEOUT
-        self._connection = _new_connection(self.host, self._timeout)
-
-    def close(self) -> None:
-        """Close the connection."""
-        self._connection.close()
-
-    def __del__(self) -> None:
-        # Commands do not close their client, so close the socket here on every exit path.
-        connection = getattr(self, "_connection", None)
-        if connection is not None:
-            connection.close()
+        self._connect = _connector(self.host)
 
     def open_socket(self) -> socket.socket:
         """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
-        connection = _new_connection(self.host, self._timeout)
         try:
-            connection.connect()
+            sock = self._connect(self._timeout)
         except (FileNotFoundError, ConnectionRefusedError):
             raise DaemonUnreachableError(self.host) from None
         except OSError as error:
             raise CommandError(f"cannot connect to the swarmpy daemon at {self.host}: {error}") from None
-        sock: socket.socket = connection.sock
         sock.settimeout(None)
         return sock
 
@@ -108,7 +109,8 @@ class Client:
         """Check that the daemon responds. Raises DaemonUnreachableError, or CommandError if the socket does
         not serve HTTP.
         """
-        self._read_body(self._send_request("GET", "/_ping", None, None, None))
+        with self._request("GET", "/_ping") as response:
+            response.read()
 
     def get(self, path: str, **query: str) -> Any:
         """Send a GET request and return the decoded JSON."""
@@ -127,8 +129,11 @@ class Client:
 
         Raises ApiError or DaemonUnreachableError.
         """
-        response = self._send_request(method, path, body, query, headers)
-        data = self._read_body(response)
+        content = b"" if body is None else json.dumps(body).encode()
+        if content:
+            headers = {"Content-Type": "application/json", **(headers or {})}
+        with self._request(method, path, query, headers, content) as response:
+            data = response.read()
         if response.status >= 400:
             raise ApiError(response.status, _error_message(data, response), _error_details(data))
         if not data.strip():
@@ -151,21 +156,15 @@ class Client:
     ) -> Any:
         """POST a body of any length without a timeout, and return the decoded JSON. Raises as `call` does."""
         self.ping()
-        self._connection.close()
-        self._connection.connect()
-        self._connection.disable_timeout()
-        try:
-            with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
-                self._connection.request(
-                    "POST",
-                    f"{path}?{urlencode(query)}",
-                    chunks,
-                    {"Content-Type": content_type, **(headers or {})},
-                )
-            response = self._connection.getresponse()
-        except (ConnectionError, HTTPException) as error:
-            raise CommandError(f"lost the connection to the daemon at {self.host}: {error}") from None
-        data = self._read_body(response)
+        headers = {"Content-Type": content_type, **(headers or {})}
+        with self.open_socket() as sock, sock.makefile("rb") as source:
+            try:
+                with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
+                    send_request(sock, "POST", f"{path}?{urlencode(query)}", headers, chunks)
+                response = Response(source, "POST")
+                data = response.read()
+            except (ConnectionError, ProtocolError) as error:  # other errors come from `chunks`
+                raise self._lost(error) from None
         if response.status >= 400:
             raise ApiError(response.status, _error_message(data, response))
         return json.loads(data)
@@ -180,68 +179,56 @@ class Client:
         keep_timeout: bool = False,
     ) -> Iterator[bytes]:
         """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
-        response = self._send_request(method, path, None, query, headers)
-        if response.status >= 400:
-            raise ApiError(response.status, _error_message(self._read_body(response), response))
-        if not keep_timeout:
-            self._connection.disable_timeout()
-        while True:
-            try:
-                chunk = response.read1(65536)
-            except (OSError, HTTPException) as error:
-                raise CommandError(
-                    f"lost the connection to the daemon at {self.host}: {str(error) or type(error).__name__}"
-                ) from None
-            if not chunk:
-                return
-            yield chunk
+        with self._request(method, path, query, headers, keep_timeout=keep_timeout) as response:
+            if response.status >= 400:
+                raise ApiError(response.status, _error_message(response.read(), response))
+            yield from response.chunks()
 
-    def _send_request(
-        self, method: str, path: str, body: Any, query: dict[str, str] | None, headers: dict[str, str] | None
-    ) -> HTTPResponse:
+    @contextmanager
+    def _request(
+        self,
+        method: str,
+        path: str,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: bytes = b"",
+        *,
+        keep_timeout: bool = True,
+    ) -> Iterator[Response]:
+        """Send a request on a new connection and yield its response. I/O errors become CommandError."""
         target = path + ("?" + urlencode(query) if query else "")
-        data = None if body is None else json.dumps(body).encode()
-        request_headers = {"Content-Type": "application/json"} if data is not None else {}
-        request_headers.update(headers or {})
-        is_new_connection = self._connection.sock is None
+        response = None
         try:
-            self._connection.request(method, target, data, request_headers)
-            return self._connection.getresponse()
-        except (FileNotFoundError, ConnectionRefusedError):
-            self._connection.close()
-            raise DaemonUnreachableError(self.host) from None
-        except PermissionError:
+            with self._connect(self._timeout) as sock, sock.makefile("rb") as source:
+                send_request(sock, method, target, headers or {}, body)
+                response = Response(source, method)
+                if not keep_timeout and response.status < 400:
+                    sock.settimeout(None)
+                yield response
+        except OSError as error:
+            raise self._lost(error) if response else self._unanswered(error, f"{method} {path}") from None
+
+    def _unanswered(self, error: OSError, request: str) -> CommandError:
+        if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            return DaemonUnreachableError(self.host)
+        if isinstance(error, PermissionError):
             hint = "run the command as root (sudo)" if os.geteuid() else "check the socket's owner and mode"
-            raise CommandError(
+            return CommandError(
                 f"permission denied while connecting to the swarmpy daemon at {self.host}: {hint}"
-            ) from None
-        except TimeoutError:
-            self._connection.close()
-            raise CommandError(
-                f"the daemon at {self.host} did not respond to {method} {path} within "
+            )
+        if isinstance(error, TimeoutError):
+            return CommandError(
+                f"the daemon at {self.host} did not respond to {request} within "
                 f"{self._timeout:.0f} seconds; the request may still take effect"
-            ) from None
-        except (OSError, HTTPException) as error:
-            self._connection.close()
-            if not is_new_connection and method in ("GET", "HEAD"):
-                # The daemon closed the idle connection. Reads are idempotent, so retry.
-                return self._send_request(method, path, body, query, headers)
-            raise CommandError(
-                f"lost the connection to the daemon at {self.host} during {method} {path}: "
-                f"{str(error) or type(error).__name__}"
-            ) from None
+            )
+        return self._lost(error, f" during {request}")
 
-    def _read_body(self, response: HTTPResponse) -> bytes:
-        try:
-            return response.read()
-        except (OSError, HTTPException) as error:
-            self._connection.close()
-            raise CommandError(
-                f"lost the connection to the daemon at {self.host}: {str(error) or type(error).__name__}"
-            ) from None
+    def _lost(self, error: OSError, when: str = "") -> CommandError:
+        reason = str(error) or type(error).__name__
+        return CommandError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
 
 
-def _error_message(data: bytes, response: HTTPResponse) -> str:
+def _error_message(data: bytes, response: Response) -> str:
     """Extract the message from an error response."""
     try:
         message = json.loads(data)["message"]

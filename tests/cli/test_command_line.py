@@ -110,6 +110,21 @@ def test_node_ls_imports_few_modules(daemon: FakeDaemon, env: dict[str, str]) ->
     assert loaded & HEAVY_MODULES == set()
 
 
+def test_service_ls_imports_nothing_slow(daemon: FakeDaemon, env: dict[str, str]) -> None:
+    """Imports are most of a short command's time, and each of these takes milliseconds."""
+    slow = {"argparse", "dataclasses", "email", "http", "inspect", "logging", "ssl", "subprocess", "tempfile"}
+    code = (
+        "import sys; before = set(sys.modules); from swarmpy.cli.main import main; "
+        "assert main(['service', 'ls']) == 0; print(*sys.modules.keys() - before, file=sys.stderr)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", code], env=env, cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    loaded = done.stderr.split()
+    assert {name.split(".")[0] for name in loaded} & (slow | HEAVY_MODULES) == set()
+    assert {name.split(".")[1] for name in loaded if name.startswith("swarmpy.")} == {"cli", "model"}
+
+
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])
 def test_help_imports_no_heavy_modules(words: list[str]) -> None:
     code = f"import sys; from swarmpy.cli.main import main; main({words!r}); print(*sys.modules, file=sys.stderr)"

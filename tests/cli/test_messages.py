@@ -10,7 +10,6 @@ from swarmpy.cli.client import ApiError, Client
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.node import addresses
 from swarmpy.node.dependencies import Interface
-from swarmpy.unixhttp import UnixHTTPConnection
 from tests.cli.conftest import Run
 
 
@@ -61,7 +60,7 @@ def test_error_without_text_is_named_by_its_type(swarmpy: Run, monkeypatch: pyte
     def reset(*_args: object) -> None:
         raise ConnectionResetError
 
-    monkeypatch.setattr(UnixHTTPConnection, "getresponse", reset)
+    monkeypatch.setattr("swarmpy.cli.client.Response", reset)
     assert swarmpy("info").err.endswith(": ConnectionResetError\n")
 
 

@@ -42,6 +42,7 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.cli import http1
 from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
@@ -784,6 +785,13 @@ def ssh_relay_frames(data: bytes) -> None:
     with suppress(multiplexer.ProtocolError):
         frames = list(multiplexer.read_frames(io.BytesIO(data)))
         assert sum(9 + len(payload) for _, _, payload in frames) <= len(data)
+
+
+@target(_joined("0", "2", "-1", "ab", ";", "\r\n", "Content-Length: ", "Transfer-Encoding: chunked\r\n\r\n"))
+def http_responses(text: str) -> None:
+    for data in (text.encode(errors="replace"), f"HTTP/1.1 200 OK\r\n{text}".encode(errors="replace")):
+        with suppress(http1.ProtocolError):
+            assert len(http1.Response(io.BytesIO(data), "GET").read()) < len(data)
 
 
 @target(_joined("A", "=", "export ", "\n", '"', "'", "\\", " #", "$A", "${", " "))

@@ -39,13 +39,10 @@ def last_log_lines(host: str, task_id: str) -> list[str]:
 def _read_tail(host: str, task_id: str) -> bytes:
     client, data = Client(host, timeout=TIMEOUT), bytearray()
     query = {"stdout": "1", "stderr": "1", "tail": str(MAX_LINES)}
-    try:
-        for chunk in client.stream(f"/tasks/{path_segment(task_id)}/logs", query, keep_timeout=True):
-            data += chunk
-            if len(data) > MAX_BYTES:
-                raise CommandError("the lines are too long to show here: use 'swarmpy service logs'")
-    finally:
-        client.close()
+    for chunk in client.stream(f"/tasks/{path_segment(task_id)}/logs", query, keep_timeout=True):
+        data += chunk
+        if len(data) > MAX_BYTES:
+            raise CommandError("the lines are too long to show here: use 'swarmpy service logs'")
     # The stream of a task with a TTY has no frames.
     return b"".join(_messages(bytes(data))) if data.startswith(_FRAME_STARTS) else bytes(data)
 

@@ -16,10 +16,9 @@ from typing import IO
 
 from swarmpy.cli.client import DaemonUnreachableError
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.cli.ssh.address import SshAddress, parse_address
+from swarmpy.cli.ssh.address import SshAddress
 from swarmpy.cli.ssh.command import start_ssh, stop_ssh, swarmpy_command, swarmpy_failure
 from swarmpy.cli.ssh.multiplexer import GREETING, GREETING_PREFIX, Frame, Multiplexer, ProtocolError
-from swarmpy.unixhttp import UnixHTTPConnection
 
 _MAX_BANNER_LINES = 1000
 _MAX_BANNER_LINE = 4096
@@ -138,19 +137,8 @@ def tunnel_to(address: SshAddress, *, prompts: bool = True) -> Tunnel:
         return tunnel
 
 
-class SshHTTPConnection(UnixHTTPConnection):
-    """An HTTP connection to the daemon at an ssh:// address. Raises CommandError if that is invalid."""
-
-    def __init__(self, host: str, timeout: float) -> None:
-        self._address = parse_address(host)
-        super().__init__(self._address.socket, timeout, "swarmpy")
-
-    def connect(self) -> None:
-        """Open a channel of the tunnel. Raises CommandError."""
-        try:
-            sock = tunnel_to(self._address).connect(self.timeout)
-        except CommandError:
-            self.close()  # forget the half-sent request, so that the connection can be used again
-            raise
-        sock.settimeout(self.timeout)
-        self.sock = self._socket = sock
+def connect(address: SshAddress, timeout: float) -> socket.socket:
+    """Return a new connection to the daemon at `address`, with `timeout` set. Raises CommandError."""
+    sock = tunnel_to(address).connect(timeout)
+    sock.settimeout(timeout)
+    return sock

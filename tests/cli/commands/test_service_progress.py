@@ -99,7 +99,6 @@ def test_update_completed_between_polls_is_still_verified(daemon: FakeDaemon) ->
         pass
     assert "overall progress: 1 out of 1 tasks" in stream.getvalue()
     assert stream.getvalue().splitlines()[-1] == "verify: Service a converged"
-    client.close()
 
 
 def test_global_service_ignores_tasks_being_shut_down(daemon: FakeDaemon) -> None:
@@ -112,7 +111,6 @@ def test_global_service_ignores_tasks_being_shut_down(daemon: FakeDaemon) -> Non
     watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
     assert any(watch.poll(client) for _ in range(20))
     assert stream.getvalue().splitlines()[-1] == "verify: Service a converged"
-    client.close()
 
 
 def test_plain_output_prints_failure_once(daemon: FakeDaemon) -> None:
@@ -136,7 +134,6 @@ def test_failing_tasks_are_shown(daemon: FakeDaemon) -> None:
     assert stream.getvalue().splitlines() == [
         "overall progress: 0 out of 1 tasks", "1/1:  ", "1/1: no suitable node (insufficient resources on 3 nodes)",
     ]  # fmt: skip
-    client.close()
 
 
 def test_failure_restarts_verification(daemon: FakeDaemon) -> None:
@@ -162,7 +159,6 @@ def test_failure_restarts_verification(daemon: FakeDaemon) -> None:
     assert "verify: Detected task failure" in said
     assert "verify: Waiting 3 seconds to verify that tasks are stable..." in said
     assert said[-1] == "verify: Service a converged"
-    client.close()
 
 
 def test_tasks_on_dead_nodes_do_not_count(daemon: FakeDaemon) -> None:
@@ -173,7 +169,6 @@ def test_tasks_on_dead_nodes_do_not_count(daemon: FakeDaemon) -> None:
     watch = ServiceProgress("a", ProgressWriter(io.StringIO(), plain=True), time.monotonic)
     assert not watch.poll(client)
     assert not watch.converged
-    client.close()
 
 
 def test_terminal_lines_are_redrawn_in_place() -> None:

@@ -126,8 +126,6 @@ def _is_responding(host: str) -> bool:
         return False
     except CommandError:
         return False  # the socket exists, but the daemon is still starting
-    finally:
-        client.close()
     return True
 
 
