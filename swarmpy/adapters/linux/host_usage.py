@@ -6,9 +6,11 @@ socket's process means walking /proc, which is done once per socket. All of this
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import socket
+import struct
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,8 +18,8 @@ from functools import cache
 from ipaddress import IPv6Address
 from pathlib import Path
 
-from swarmpy.adapters.linux import routes
-from swarmpy.adapters.linux.netlink import NetlinkError
+from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.model.host_usage import HostAddress, HostRoute
 from swarmpy.ports import HostSocket
 
@@ -27,6 +29,11 @@ MESH_LINK = "gwi"
 _TCP_LISTEN, _TCP_CLOSE = 10, 7
 _QUERIES = (("tcp", socket.IPPROTO_TCP, _TCP_LISTEN), ("udp", socket.IPPROTO_UDP, _TCP_CLOSE))
 """Protocols and the state of their server sockets. An unconnected UDP socket is in TCP_CLOSE."""
+_SOCK_DIAG_BY_FAMILY = 20
+_DIAG_REQUEST = struct.Struct("=BB2xI48x")
+"""struct inet_diag_req_v2: family, protocol and a bit mask of states."""
+_DIAG_REPLY = struct.Struct("=4x2s2x16s44xI")
+"""struct inet_diag_msg: local port (big-endian), local address and inode."""
 _CONTAINER_ID = re.compile(r"[0-9a-f]{64}")
 
 _Socket = tuple[str, str, int, int]
@@ -92,21 +99,22 @@ def _ephemeral_ports() -> range:
 
 def _dump_sockets() -> Iterator[_Socket]:
     """Yield the server sockets. A protocol whose diag module the kernel lacks has none."""
-    import pyroute2  # costs 7 MiB and 0.1 s, so it is loaded on first use
-
-    try:
-        with pyroute2.DiagSocket() as diag:
-            diag.bind()
-            for name, protocol, state in _QUERIES:
-                for family in routes.families():
-                    for item in diag.get_sock_stats(family=family, states=1 << state, protocol=protocol):
-                        yield name, _unmapped(item["idiag_src"]), item["idiag_sport"], item["idiag_inode"]
-    except pyroute2.NetlinkError as error:
-        raise NetlinkError(error.code, "list the host's sockets") from None
+    with Netlink(netlink.SOCK_DIAG) as diag:
+        for name, protocol, state in _QUERIES:
+            for family in routes.families():
+                request = _DIAG_REQUEST.pack(family, protocol, 1 << state)
+                for reply in diag.dump(
+                    _SOCK_DIAG_BY_FAMILY, request, ignore=(errno.ENOENT,), best_effort=True
+                ):
+                    port, address, inode = _DIAG_REPLY.unpack_from(reply)
+                    yield name, _format_address(family, address), int.from_bytes(port, "big"), inode
 
 
-def _unmapped(address: str) -> str:
-    return str(IPv6Address(address).ipv4_mapped or address) if ":" in address else address
+def _format_address(family: int, packed: bytes) -> str:
+    if family == socket.AF_INET:
+        return socket.inet_ntoa(packed[:4])
+    address = IPv6Address(packed)
+    return str(address.ipv4_mapped or address)
 
 
 def _find_owners(inodes: set[int]) -> dict[int, _Owner | None]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import errno
 import socket
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
-from swarmpy.adapters.linux.iproute import iproute
+from swarmpy.adapters.linux import routes
 
 SCOPE_GLOBAL = 0
 
@@ -40,21 +40,9 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def interfaces() -> list[tuple[str, str]]:
-    """Return (interface, address) for each global unicast address.
-
-    Runs on a thread because pyroute2 has its own event loop, which cannot start inside a running one.
-    """
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        return pool.submit(_dump_addresses).result()
-
-
-def _dump_addresses() -> list[tuple[str, str]]:
-    with iproute("list the host's addresses") as netlink:
-        names = {link["index"]: link.get_attr("IFLA_IFNAME") for link in netlink.get_links()}
-        found: list[tuple[str, str]] = []
-        for entry in netlink.get_addr(scope=SCOPE_GLOBAL):
-            name = str(names.get(entry["index"], ""))
-            address = entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS")
-            if name:
-                found.append((name, str(address)))
+    """Return (interface, address) for each global unicast address."""
+    found = []
+    for item in routes.addresses(SCOPE_GLOBAL):
+        with suppress(OSError):  # the link was just removed
+            found.append((socket.if_indextoname(item.link), item.address))
     return found

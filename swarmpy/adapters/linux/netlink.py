@@ -7,6 +7,7 @@ This module frames messages and attributes; callers define the payloads. It serv
 - Batches that a crash must not split. The kernel processes all messages of one `send` before it returns, even
   if the process is killed meanwhile. It does not roll back: a rejected message does not stop the others.
 - A container's start path, where pyroute2's cost of about a millisecond per request adds up.
+- What every node does while idle, because importing pyroute2 costs 7 MiB.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import NamedTuple
 from swarmpy.ports import NetworkError
 
 # Protocol families (NETLINK_*)
-ROUTE, XFRM, NETFILTER, GENERIC = 0, 6, 12, 16
+ROUTE, SOCK_DIAG, XFRM, NETFILTER, GENERIC = 0, 4, 6, 12, 16
 # Header flags (NLM_F_*)
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 REPLACE, EXCL, CREATE = 0x100, 0x200, 0x400

@@ -57,15 +57,15 @@ class Route(NamedTuple):
     source: str
 
 
-def addresses() -> list[Address]:
-    """Return all IPv4 and IPv6 addresses."""
+def addresses(scope: int | None = None) -> list[Address]:
+    """Return all IPv4 and IPv6 addresses, or those of one scope (RT_SCOPE_*)."""
     with Netlink(netlink.ROUTE) as nl:
         found = []
         for reply in nl.dump(_GET_ADDRESS, bytes(8)):
-            _, prefix, _, _, link = struct.unpack_from("=BBBBI", reply)
+            _, prefix, _, its_scope, link = struct.unpack_from("=BBBBI", reply)
             attrs = attributes(reply[8:])
             address = attrs.get(2) or attrs.get(1)
-            if address:
+            if address and scope in (None, its_scope):
                 found.append(Address(link, str(ipaddress.ip_address(address)), prefix))
         return found
 

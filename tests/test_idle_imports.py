@@ -1,0 +1,37 @@
+"""The modules that an idle worker loads. They are most of its memory."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.conventions import ROOT
+
+IDLE_WORK = """
+import sys
+import swarmpy.daemon
+from swarmpy.adapters.linux import host_usage, interfaces
+
+interfaces.interfaces()
+host_usage.SocketScanner().scan()
+host_usage.read_network()
+print(*sys.modules)
+"""
+ON_DEMAND = {
+    "docker",
+    "prometheus_client",
+    "pyroute2",
+    "swarmpy.compose",
+    "swarmpy.lab",
+    "swarmpy.sim",
+    "swarmpy.web",
+    "tarfile",
+    "yaml",
+}
+
+
+def test_startup_and_host_polling_import_nothing_optional() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", IDLE_WORK], cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    assert ON_DEMAND & set(done.stdout.split()) == set()
