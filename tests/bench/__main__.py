@@ -47,6 +47,8 @@ BENCHES = (
     Bench("raft_state", 3, "Raft snapshots and restarts with 100,000 tasks",
           trial=("--tasks", "20000", "--nodes", "100")),
     Bench("calls", 12, "API latency, compared with Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
+    Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
+          trial=("--lines", "1000", *ONCE)),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("dashboard", 2, "the dashboard with 1,000 services and 10,000 tasks", trial=("--services", "20", *ONCE)),
