@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.traffic import traffic, wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240), pytest.mark.usefixtures("patience_with_nodes")]
@@ -60,3 +60,25 @@ def test_all_skips_what_must_stay_and_a_failed_replacement_keeps_the_old_task(cl
     assert "fixed: skipped: it has the label io.swarmpy.skip-rebalance=true" in result.stdout
     assert "picky: rebalance failed: the replacement of picky.2 failed on node w2" in result.stderr
     assert {name: {task["ID"] for task in cluster.tasks(name)} for name in before} == before
+
+
+@pytest.mark.full
+@pytest.mark.destructive
+def test_detached_rebalance_survives_the_leader_and_can_be_followed(cluster: Cluster) -> None:
+    set_w2(cluster, "pause")
+    cluster.create("web", "--replicas", "4", "--update-delay", "10s", *ON_WORKERS)
+    cluster.wait_running("web", 4, seconds=90)
+    set_w2(cluster, "active")
+    leader = cluster.leader()
+    other = next(name for name in cluster.managers if name != leader)
+    cluster.swarmpy("service", "rebalance", "--detach", "web", node=leader)
+    cluster.kill(leader, "daemon")
+    try:
+        wait_until(
+            lambda: not cluster.swarmpy("node", "ls", node=other, check=False).returncode, 60, "an election"
+        )
+        cluster.swarmpy("service", "rebalance", "web", node=other, seconds=120)
+        assert Counter(task["Node"] for task in cluster.tasks("web", via=other)) == {"w1": 2, "w2": 2}
+        assert "rebalance completed" in cluster.swarmpy("explain", "web", node=other).stdout
+    finally:
+        cluster.start(leader, "daemon")
