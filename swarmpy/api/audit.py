@@ -89,7 +89,7 @@ def with_audit(local: LocalNode, path: str, handler: Handler) -> Handler:
         scope = _Scope(local, logged=path in UNAUDITED_PATHS)
         _scope.set(scope)  # each request has a task, and so a context, of its own
         current_caller.set(None)
-        if request.method in ("GET", "HEAD") and "Upgrade" not in request.headers:
+        if request.method in ("GET", "HEAD"):
             return await handler(request)
         current_caller.set(await caller_of(request))
         status: int | str | None = None

@@ -69,3 +69,8 @@ async def test_reads_and_refused_requests_are_not_logged(rig: Rig, lines):
     assert (await rig.call("GET", "/services"))[0] == 200
     assert (await rig.call("DELETE", "/services/missing"))[0] == 404
     assert lines() == []
+
+
+async def test_a_read_that_offers_an_upgrade_is_not_logged(rig: Rig, lines):
+    assert (await rig.call("GET", "/services", headers={"Upgrade": "h2c"}))[0] == 200
+    assert lines() == []
