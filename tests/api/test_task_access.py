@@ -67,13 +67,14 @@ async def test_the_read_only_socket_reaches_no_task(rig: Rig) -> None:
     assert not agent.opened
 
 
-async def test_inspecting_a_task_id_still_shows_the_task(rig: Rig) -> None:
+@pytest.mark.parametrize("reference", [TASK.id, TASK.name])
+async def test_inspecting_a_task_still_shows_the_task(rig: Rig, reference: str) -> None:
     agent = Agent(rig)
     agent.messages = [{"status": 200}, {"data": b'{"Id": "c", "NodeID": "forged"}'}, {"eof": True}]
-    status, shown = await rig.call("GET", f"/containers/{TASK.id}/json")
+    status, shown = await rig.call("GET", f"/containers/{reference}/json")
     assert (status, shown) == (200, {"Id": "c"} | (await rig.call("GET", f"/tasks/{TASK.id}"))[1])
     agent.messages = [{"status": "broken"}]
-    assert (await rig.call("GET", f"/containers/{TASK.id}/json"))[0] == 404
+    assert (await rig.call("GET", f"/containers/{reference}/json"))[0] == 404
 
 
 @pytest.mark.parametrize(

@@ -111,7 +111,7 @@ class RemoteContainers:
         if task is None:
             return local
         # `docker inspect TASK` asks here first and stops at a success, so that must include the task.
-        names_task = task.id.startswith(reference)
+        names_task = task.id.startswith(reference) or reference == task.name
         try:
             remote = reach(self._context, state, task)
             reply, data = await _call(remote, "inspect", request)
