@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -46,8 +45,11 @@ class ImagesApi:
         """Answer for a pushed image with its ID, which clients then pin. The Engine looks up any other."""
         image = None
         if (control := self._context.local.control) is not None:
-            with suppress(ClusterError):
-                image = images.find(await control.read_state(), request.match_info["name"])
+            try:
+                state = await control.read_state()
+            except ClusterError:  # a registry may have another image under a pushed name
+                state = await control.wait_changed(-1)
+            image = images.find(state, request.match_info["name"])
         if image is None:
             path = await self._context.engine_path(request)
             return to_response(await forward_to_engine(self._context, request, path=path))
