@@ -36,6 +36,8 @@ def restore(
     now = max(now, state.at)
     index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
     cluster = require_cluster(state)
+    if cluster.root_rotation is not None:  # what a node confirmed before the backup may no longer hold
+        cluster = replace(cluster, root_rotation=replace(cluster.root_rotation, confirmed=()))
     changes = [
         Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),

@@ -9,8 +9,9 @@ from swarmpy.api import backup_file
 from swarmpy.model.commands import JoinNode
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import liveness
+from swarmpy.plan import ca_rotation, liveness
 from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.restore import DEFAULT_GRACE, restore
@@ -90,3 +91,11 @@ def test_manager_is_checked_like_a_joining_one(
 ) -> None:
     with pytest.raises(ClusterError, match=said):
         restored(saved, manager=replace(MANAGER, **change))
+
+
+def test_every_node_confirms_the_phase_of_a_ca_rotation_again(saved: ClusterState) -> None:
+    """Another rotation may have replaced this one after the backup, so that nodes dropped its root."""
+    rotation = RootRotation(old_cert="old", new_cert="new", confirmed=tuple(node.id for node in saved.nodes))
+    state = restored(saved.with_changes([Put(replace(saved.cluster, root_rotation=rotation))]))
+    waiting = ca_rotation.waiting_for(state, state.cluster.root_rotation)
+    assert {"w1", "w2"} <= {node.hostname for node in waiting}
