@@ -15,6 +15,7 @@ import msgspec
 from swarmpy.model import commands as c
 from swarmpy.model import dependencies, ids
 from swarmpy.model.errors import AlreadyExists, ClusterError, InvalidArgument, NotFound
+from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
@@ -249,6 +250,7 @@ class _DeploymentDraft:
 
     def _deploy_service(self, name: str, spec: dict[str, Any], auth: str) -> None:
         self._resolve_files(name, spec)
+        self._require_pushed_image(name, spec)
         for network in service_view(compact_json(spec)).task_template.networks:
             known = network.target in SERVICE_PREDEFINED or network.target in self.state.networks
             if not known and self.state.network_named(network.target) is None:
@@ -279,6 +281,16 @@ class _DeploymentDraft:
         failed_job = not mode_of(old).rolling and old.runs is None and has_exhausted_restarts(before, old)
         if not (self.steps[-1].differences or paused or failed_job or auth not in ("", old.auth)):
             self.state, self.steps[-1] = before, Step("service", name, "keep", old.id)
+
+    def _require_pushed_image(self, service: str, spec: dict[str, Any]) -> None:
+        """Reject a pushed image that is gone. An update would take its ID for a registry's digest."""
+        container = service_view(compact_json(spec)).task_template.container
+        if (image_id := pushed_id(container)) and image_id not in self.state.images:
+            message = (
+                f"image {container.image} was pruned or pushed to another cluster: deploy with --build, or "
+                "push it with 'swarmpy image push'"
+            )
+            raise StackError("service", service, NotFound(message))
 
     def _resolve_files(self, service: str, spec: dict[str, Any]) -> None:
         container = spec.get("TaskTemplate", {}).get("ContainerSpec", {})

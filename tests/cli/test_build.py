@@ -10,8 +10,10 @@ import pytest
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.image.build import build_all, buildkit_reason, cli_arguments
 from swarmpy.cli.commands.image.sdk_build import ADDED_DOCKERFILE, pack_context
+from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose.build import Build
+from swarmpy.model.images import LABEL, PUSHED
 
 
 @pytest.mark.parametrize(
@@ -63,3 +65,9 @@ def test_dockerignore_applies_as_windows_saves_it(tmp_path: Path, dockerfile: st
     with archive, tarfile.open(fileobj=archive) as tar:
         assert name == (dockerfile or ADDED_DOCKERFILE)
         assert set(tar.getnames()) == {".dockerignore", "Dockerfile", "keep.log", name}
+
+
+def test_only_services_of_built_images_are_marked_as_pushed() -> None:
+    containers = [{"Image": "app", "Labels": {"a": "b"}}, {"Image": "nginx"}]
+    built_images.mark_pushed([{"TaskTemplate": {"ContainerSpec": one}} for one in containers], ["app:latest"])
+    assert [one.get("Labels") for one in containers] == [{"a": "b", LABEL: PUSHED}, None]

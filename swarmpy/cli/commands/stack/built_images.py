@@ -12,6 +12,7 @@ from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
 
+PUSHED_LABEL = "io.swarmpy.image"
 Pins = dict[str, tuple[str, Any]]
 """By NAME:TAG, the pinned reference and its platforms."""
 
@@ -37,6 +38,13 @@ def push(host: str, names: list[str], *, quiet: bool, dry_run: bool) -> Pins:
     """Push the built images, or with `dry_run` only find their IDs."""
     images = {name: push_image(Client(host), name, quiet=quiet, dry_run=dry_run) for name in names}
     return {name: _pin(name, image) for name, image in images.items()}
+
+
+def mark_pushed(services: list[dict[str, Any]], names: list[str]) -> None:
+    """Label the services that run the images `names`, so that the deployment fails if a prune came first."""
+    for container in (spec["TaskTemplate"]["ContainerSpec"] for spec in services):
+        if image_registry.with_default_tag(container["Image"]) in names:
+            container["Labels"] = {**container.get("Labels", {}), PUSHED_LABEL: "pushed"}
 
 
 def check_pushed(client: Client, project: compose.Project, name: str) -> None:

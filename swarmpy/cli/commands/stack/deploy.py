@@ -26,7 +26,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 IMAGE_LABEL = "com.docker.stack.image"
-PUSHED_LABEL_PATH = "TaskTemplate.ContainerSpec.Labels[io.swarmpy.image]"
+PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{built_images.PUSHED_LABEL}]"
 """Left out of plans: the label follows the image, and an image that is only planned is not pushed yet."""
 MAX_CONCURRENT_LOOKUPS = 8
 """Maximum number of concurrent registry lookups."""
@@ -126,6 +126,7 @@ def _push(
     plan = parsed.get_bool("plan")
     if not plan:
         _send_deploy(client, name, stack, auth, parsed, validate=True)  # an invalid stack must not move names
+        built_images.mark_pushed(stack.services, built)
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
     for spec in stack.services:
         if pin := pins.get(image_registry.with_default_tag(_container_spec(spec)["Image"])):
