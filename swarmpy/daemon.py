@@ -33,6 +33,7 @@ from swarmpy.adapters.images.engine import DockerImages
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
+from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
@@ -54,6 +55,7 @@ from swarmpy.api.metrics.endpoint import MetricsListener
 from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
+from swarmpy.model.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
@@ -100,7 +102,9 @@ class SystemDependencies:
         engine_url: str,
         balancer: str = "auto",
         task_api: ProtocolFactory | None = None,
+        devices: DeviceFiles | None = None,
     ) -> None:
+        self.devices = devices
         self._state_dir, self._engine_url = state_dir, engine_url
         self._task_api: ProtocolFactory = task_api or (lambda _access: asyncio.Protocol())
         self.clock = SystemClock()
@@ -258,6 +262,8 @@ async def serve(
     balancer: str = "auto",
     group: str = "",
     metrics_address: str = "",
+    *,
+    devices: DeviceFiles | None = None,
 ) -> int:
     """Run the daemon until SIGTERM or SIGINT, and return the exit status."""
     stop, readiness = asyncio.Event(), ReadinessNotifier()
@@ -275,7 +281,7 @@ async def serve(
     def task_api(access: str) -> asyncio.BaseProtocol:
         return api.accept(access)
 
-    deps = SystemDependencies(state_dir, engine_url, balancer, task_api)
+    deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices)
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
         node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images
@@ -375,6 +381,21 @@ def _metrics_address(text: str) -> str:
     raise argparse.ArgumentTypeError(f"the address must be [IP]:PORT, such as 10.0.0.1:9324, not {text!r}")
 
 
+def _device_pattern(text: str) -> str:
+    try:
+        return parse_pattern(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _allowed_devices(options: argparse.Namespace) -> DeviceFiles | None:
+    if len(options.allow_device) > MAX_ENTRIES:
+        parser().error(f"--allow-device can be given at most {MAX_ENTRIES} times: use wildcards")
+    if options.allow_privileged or options.allow_device:
+        return DeviceFiles(options.allow_privileged, options.allow_device)
+    return None
+
+
 def parser() -> DockerStyleParser:
     """Build the option parser of `swarmpy daemon`."""
     options = DockerStyleParser(prog="swarmpy daemon", description="Run the node daemon in the foreground")
@@ -399,6 +420,14 @@ def parser() -> DockerStyleParser:
         help="Also serve Prometheus metrics on this TCP address, without authentication",
     )  # fmt: skip
     options.add_argument(
+        "--allow-privileged", action="store_true",
+        help="Run tasks that are privileged or have device cgroup rules",
+    )  # fmt: skip
+    options.add_argument(
+        "--allow-device", action="append", default=[], type=_device_pattern, metavar="PATTERN",
+        help="Let tasks use the matching devices, such as /dev/ttyUSB* or nvidia.com/gpu=*; repeatable",
+    )  # fmt: skip
+    options.add_argument(
         "--log-level",
         default="info",
         choices=("debug", "info", "warning", "error"),
@@ -410,6 +439,7 @@ def parser() -> DockerStyleParser:
 def main(argv: list[str] | None = None) -> int:
     """Run `swarmpy daemon`."""
     options = parser().parse_args(argv)
+    devices = _allowed_devices(options)
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(EscapingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=options.log_level.upper(), handlers=[handler])
@@ -441,6 +471,7 @@ def main(argv: list[str] | None = None) -> int:
                 options.balancer,
                 options.group,
                 options.metrics_addr or "",
+                devices=devices,
             )
         )
     except KeyboardInterrupt:

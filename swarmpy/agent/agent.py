@@ -14,6 +14,7 @@ from swarmpy import image_transfer
 from swarmpy.agent import journal
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
+from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.images import ImageStreams
 from swarmpy.agent.local_state import LocalState
@@ -53,6 +54,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.task_access import TaskAccess
@@ -197,13 +199,13 @@ class Agent:
         on_removed: OnRemoved,
         on_duplicate: Callable[[str], None] = lambda _error: None,
         images: ImagePorts | None = None,
+        devices: HostDevices | None = None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
         self.description = NodeDescription()
-        self._described = asyncio.Event()
-        self._session_started = False
-        self._mounts, self._stall_reason = mounts, ""
+        self._described, self._session_started = asyncio.Event(), False
+        self._mounts, self._stall_reason, self._devices = mounts, "", DeviceGrants(devices)
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -221,15 +223,15 @@ class Agent:
         self._reconciler = self._network.reconciler
         self.attachments = self._network.attachments
         """The network attachments of this node's standalone containers."""
-        fetcher, image_handlers = self._image_components(images, transport)
+        fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
+            devices=self._devices,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
-        handlers = self._volumes.handlers() | image_handlers
-        handlers |= UsageStreams(engine, self._worker.container_of).handlers()
+        handlers |= self._volumes.handlers() | UsageStreams(engine, self._worker.container_of).handlers()
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
@@ -287,8 +289,9 @@ class Agent:
             self._features = await self._detect_features(self._reconciler.ports)
         except NetworkError as error:  # for example, a transient memory shortage
             raise OSError(str(error)) from error
+        await self._devices.refresh()  # before the worker runs: it stops the tasks that are not allowed
         if engine_info is not None:
-            self.description = await self._with_network_info(describe_node(engine_info))
+            self.description = await self._describe(engine_info)
             self._described.set()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
@@ -420,7 +423,7 @@ class Agent:
         last_logged = ""
         while True:
             try:
-                updated = await self._with_network_info(describe_node(await self._engine.info()))
+                updated = await self._describe(await self._engine.info())
             except EngineError as error:
                 if str(error) != last_logged:
                     logger.warning("cannot read Engine info: error=%s", error)
@@ -449,8 +452,9 @@ class Agent:
         if self._session_started:
             self._session.report_description()
 
-    async def _with_network_info(self, description: NodeDescription) -> NodeDescription:
-        """Return `description` with the kernel's features, underlay MTU, stall reason and host usage."""
+    async def _describe(self, engine_info: Mapping[str, Any]) -> NodeDescription:
+        """Describe the node: its Engine, devices, kernel features, MTU, stall reason and host usage."""
+        description = replace(describe_node(engine_info), devices=await self._devices.refresh(engine_info))
         local = self._reconciler.local_address()
         mtu = 0
         with suppress(NetworkError):  # retried at the next refresh

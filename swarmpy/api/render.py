@@ -19,9 +19,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Cluster, Node, Object, Resource, Service, Task
+from swarmpy.model.objects import Cluster, DeviceAccess, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
 from swarmpy.plan.ca_rotation import has_completed
+from swarmpy.plan.devices import usable_devices
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.schedule import runs
@@ -288,7 +289,17 @@ def _description(item: Node, cluster: Cluster | None) -> Json:
         "Resources": resources,
         "Engine": engine,
         "SwarmpyVersion": description.swarmpy_version,
+        **({"SwarmpyDevices": _device_access(description.devices)} if description.devices else {}),
         "TLSInfo": _node_tls_info(item, cluster) if cluster is not None and item.certificate else {},
+    }
+
+
+def _device_access(access: DeviceAccess) -> Json:
+    return {
+        "AllowPrivileged": access.privileged,
+        "AllowDevices": list(access.patterns),
+        "Present": [*usable_devices("", access), *access.cdi_devices],
+        "CDI": access.cdi,
     }
 
 

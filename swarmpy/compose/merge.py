@@ -32,6 +32,7 @@ _IDENTITY: dict[tuple[str, ...], Callable[[Section], Hashable]] = {
         port.get("protocol") or "tcp",
     ),
     ("volumes",): lambda mount: mount["target"],
+    ("devices",): lambda device: device["target"],
     ("secrets",): lambda reference: reference["source"],
     ("configs",): lambda reference: reference["source"],
 }
@@ -75,6 +76,8 @@ def _is_skipped(path: tuple[str, ...], value: Any, context: Context) -> bool:
         return False
     if path[0] == "environment":
         return not value and not context.variables.get(path[-1])
+    if path == ("privileged",):
+        return False  # Docker ignores the key, and `false` must withdraw the privilege
     if path[0] == "depends_on" or _FREE_FORM.intersection(path[-2:-1]) or path[-1] in _ZERO_COUNTS:
         return False
     return not value or (path[-1] in _DURATIONS and re.fullmatch(r"[0.a-z]+", value) is not None)

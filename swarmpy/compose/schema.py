@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import build, shortforms
+from swarmpy.compose import build, devices, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.compose.dependencies import CONDITIONS
 from swarmpy.compose.document import Node
@@ -191,7 +191,7 @@ _reservations = record(
         "cpus": cpus,
         "memory": size,
         "generic_resources": sequence(_generic_resource),
-        **ignored("devices", "use generic_resources"),
+        "devices": devices.reservations,
     }
 )
 _deploy = record(
@@ -241,7 +241,7 @@ def _short_dependencies(node: Node, path: str, context: Context) -> None:
 
 SERVICE_FIELDS: dict[str, Reader] = {
     **dict.fromkeys(("image", "hostname", "user", "working_dir", "stop_signal", "isolation"), string),
-    **dict.fromkeys(("init", "read_only", "stdin_open", "tty"), boolean),
+    **dict.fromkeys(("init", "privileged", "read_only", "stdin_open", "tty"), boolean),
     **dict.fromkeys(("cap_add", "cap_drop", "profiles"), _strings),
     **dict.fromkeys(("dns", "dns_search"), _one_or_more),
     **dict.fromkeys(("mem_limit", "mem_reservation", "shm_size"), size),
@@ -253,6 +253,8 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
     "depends_on": short_or_long(_short_dependencies, named(_dependency)),
     "deploy": _deploy,
+    "device_cgroup_rules": sequence(devices.cgroup_rule),
+    "devices": sequence(devices.device),
     "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
     "environment": pairs(None),
     "extends": shorthand("service", record({"service": string, "file": _path}, "service")),
@@ -270,14 +272,13 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **ignored("container_name", "containers are named after their tasks"),
     **ignored("expose links external_links", "services on one network reach each other by name on all ports"),
     **ignored("network_mode", "use `networks`; for the host network, an external network named host"),
-    **ignored("privileged", "use cap_add"),
     **ignored("scale", "use deploy.replicas"),
     **ignored("tmpfs", "use `volumes` with `type: tmpfs`"),
     **ignored("label_file", "use `labels`"),
     **ignored("cpu_count cpu_percent cpu_period cpu_quota cpu_shares", "use deploy.resources"),
     **ignored(
         "annotations attach blkio_config cgroup cgroup_parent cgroupns_mode cpu_rt_period cpu_rt_runtime "
-        "cpuset develop device_cgroup_rules devices dns_opt domainname gpus group_add ipc mac_address "
+        "cpuset develop dns_opt domainname gpus group_add ipc mac_address "
         "mem_swappiness memswap_limit models oom_kill_disable pid platform post_start pre_start pre_stop "
         "provider pull_policy pull_refresh_after runtime security_opt storage_opt use_api_socket userns_mode "
         "uts volume_driver volumes_from",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.compose import dependencies
+from swarmpy.compose import dependencies, devices
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
@@ -78,7 +78,7 @@ def _container(service: Section, scope: Scope) -> Json:
     hosts = (entry.partition(":") for entry in service.get("extra_hosts", ()))
     return omit_empty(
         Image=service["image"],
-        Labels=scope.labels(service),
+        Labels=scope.labels(service) | devices.container_labels(service),
         Command=list(service.get("entrypoint", ())),
         Args=list(service.get("command", ())),
         Hostname=service.get("hostname"),

@@ -145,6 +145,20 @@ class Resource(msgspec.Struct, frozen=True):
         return ",".join(self.names) or str(self.value)
 
 
+class DeviceAccess(msgspec.Struct, frozen=True, kw_only=True):
+    """The devices and privileges that a node's daemon allows, and which of those devices exist."""
+
+    privileged: bool = False
+    patterns: tuple[str, ...] = ()
+    """The values of `--allow-device`."""
+    present: dict[str, str] = {}
+    """The device files that match a pattern, each with its path after resolving symbolic links."""
+    cdi: bool = False
+    """Whether the Engine supports the Container Device Interface."""
+    cdi_devices: tuple[str, ...] = ()
+    """The CDI devices that match a pattern. Older Engines list none, so empty means unknown."""
+
+
 class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A node's self-reported description. Memory is in bytes and CPU in nano-CPUs."""
 
@@ -172,6 +186,8 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Why its manager has stopped applying the Raft log, "" if it has not."""
     host: HostUsage | None = None
     """The ports, addresses and routes that the host uses apart from swarmpy; None if not reported."""
+    devices: DeviceAccess | None = None
+    """None if the node allows neither devices nor privileged tasks."""
 
 
 class Subnet(StrictStruct, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.task_access import TaskAccess
 
@@ -66,6 +67,10 @@ class NodeDependencies(Protocol):
     @property
     def task_access(self) -> TaskAccess | None:
         """Exec, file copies and port forwarding; None in the simulator, whose containers run no programs."""
+
+    @property
+    def devices(self) -> HostDevices | None:
+        """The devices and privileges that tasks may have; None if the node allows none."""
 
     @property
     def sockets(self) -> Sockets:

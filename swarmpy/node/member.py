@@ -113,6 +113,7 @@ class ClusterMember:
             mounts=deps.make_mounts(record.node_id),
             volumes=deps.volumes,
             images=deps.images,
+            devices=deps.devices,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,

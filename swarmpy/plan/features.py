@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from swarmpy.model import autoscale, commands, dependencies, schedule
+from swarmpy.model.devices import NOTHING, request_of
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role
@@ -49,6 +50,7 @@ CA_ROTATION = Feature("root CA rotations", 1)
 AUTOLOCK = Feature("autolocked managers", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
 SCHEDULES = Feature("scheduled jobs", 1)
+DEVICES = Feature("devices and privileged tasks", 1)
 RESTARTS = Feature("service restarts", 1)
 REBALANCE = Feature("service rebalances", 1)
 
@@ -66,6 +68,7 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
     container = template.container
     used = (
         (FILES, container.files),
+        (DEVICES, request_of(container.labels) != NOTHING),
         (IMAGES, pushed_id(container)),
         (READ_ONLY_API, access_mode(container) == READ_ONLY),
         (FULL_TEMPLATES, uses_full_syntax(container)),

@@ -168,7 +168,7 @@ def test_size_limits(kind: str, limit: int) -> None:
             stack_of(text)
 
 
-@pytest.mark.parametrize("key", ["restart: always", "container_name: c", "expose: [80]", "privileged: true",
+@pytest.mark.parametrize("key", ["restart: always", "container_name: c", "expose: [80]", "ipc: host",
     "network_mode: host", "tmpfs: /run", "depends_on: [b]",
     "networks: {default: {ipv4_address: 10.0.0.2}}", "volumes: ['/a:/a:Z']", "cpu_shares: 2"])  # fmt: skip
 def test_keys_without_effect_are_warnings(key: str) -> None:

@@ -58,7 +58,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import autoscale, codec, dependencies, messages, rebalance, schedule
+from swarmpy.model import autoscale, codec, dependencies, devices, messages, rebalance, schedule
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -884,6 +884,18 @@ def dependency_lists(text: str) -> None:
     except ValueError:
         return
     assert dependencies.parse(dependencies.to_label(conditions)) == conditions
+
+
+@target(_joined("/dev/a", "/", ":", "..", ".", "rw", "m", ",", " ", "*", "[", "]", "a.b/c=", "0", "\n"))
+def device_settings(text: str) -> None:
+    with suppress(ValueError):
+        request = devices.Request(devices=(devices.parse_device(text),))
+        assert ".." not in request.devices[0].source.split("/")
+        assert devices.parse_labels(request.labels()) == request
+    with suppress(ValueError):
+        assert not devices.matches([devices.parse_pattern(text)], "/etc/x")
+    for label in devices.FLAGS:
+        devices.request_of({label: text})
 
 
 @target(st.lists(st.text(max_size=8), max_size=5))

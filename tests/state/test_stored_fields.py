@@ -19,12 +19,13 @@ from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.host_usage import HostAddress, HostPort, HostRoute, HostUsage
-from swarmpy.model.objects import NodeDescription, PortStatus, Resource, TaskStatus
+from swarmpy.model.objects import DeviceAccess, NodeDescription, PortStatus, Resource, TaskStatus
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import SnapshotChunk
 
 STORED_FIELDS_FILE = Path(__file__).with_name("kept.txt")
 NODE_REPORTED = {
+    DeviceAccess,
     NodeDescription,
     TaskStatus,
     PortStatus,

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.images import ImagePuller
@@ -46,7 +47,10 @@ class TaskExecutor:
         mounts: TaskMounts,
         fetcher: ImageFetcher | None = None,
         on_progress: Callable[[str, str], None] = lambda _task_id, _message: None,
+        *,
+        devices: DeviceGrants,
     ) -> None:
+        self._devices = devices
         self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
         self._engine, self._networks, self._sockets = engine, networks, sockets
         self._creates, self._starts, self._puller = (
@@ -89,7 +93,7 @@ class TaskExecutor:
 
         If a connection fails, the container is removed so that the next attempt starts clean.
         """
-        config = await self._resolve_interfaces(action.config)
+        config = await self._devices.grant(await self._resolve_interfaces(action.config), action.devices)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
         for connection in action.connections:

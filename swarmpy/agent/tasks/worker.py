@@ -17,6 +17,7 @@ from msgspec.structs import asdict, replace
 
 from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
+from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.poll_interval import Throttle
@@ -136,11 +137,13 @@ class Worker:
         facts: Callable[[], NodeContext],
         on_engine_status: Callable[[str], None],
         fetcher: ImageFetcher | None = None,
+        devices: DeviceGrants | None = None,
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._mounts, self._state, self._trigger = mounts, state, trigger
         self._network, self._engine_networks, self._session = network, network.engine_networks, session
         self._facts, self._on_engine_status = facts, on_engine_status
+        self._devices = devices or DeviceGrants()
         self.tasks = state.tasks
         self.payloads: dict[str, Payload] = {}
         """The secrets and configs of this node's tasks, by ID. Never written to the journal."""
@@ -157,7 +160,13 @@ class Worker:
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._executor = TaskExecutor(
-            engine, network.engine_networks, sockets, mounts, fetcher, self._report_progress
+            engine,
+            network.engine_networks,
+            sockets,
+            mounts,
+            fetcher,
+            self._report_progress,
+            devices=self._devices,
         )
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
@@ -367,6 +376,7 @@ class Worker:
                 networks=self._network.local_networks(),
                 booted_at=self._clock.boot_time(),
                 payloads=self.payloads,
+                devices=self._devices.access,
             )
             actions = p.plan(self._clock.now(), node_state)
             for action in actions:

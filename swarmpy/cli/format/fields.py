@@ -40,7 +40,7 @@ _OPTIONAL_FIELDS: dict[str | None, frozenset[str]] = {
         "Endpoint": "Ports Spec VirtualIPs",
         "EndpointSpec": "Mode Ports",
         "Ports": "HostIP Name Protocol PublishMode PublishedPort Source TargetPort",
-        "Description": "CSIInfo Engine Hostname Platform Resources TLSInfo",
+        "Description": "CSIInfo Engine Hostname Platform Resources SwarmpyDevices TLSInfo",
         "Status": "Addr Message State",
         "ManagerStatus": "Addr Leader Reachability",
         "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers Warnings",

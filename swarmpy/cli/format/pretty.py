@@ -14,6 +14,7 @@ from swarmpy.cli.format.human import (
     time_ago,
 )
 from swarmpy.gotemplate.values import go_text
+from swarmpy.model.devices import request_of
 
 Lines = list[str]
 
@@ -145,7 +146,10 @@ def _container_lines(spec: dict[str, Any]) -> Lines:
 
 
 def _kernel_option_lines(spec: dict[str, Any]) -> Lines:
-    lines: Lines = []
+    request = request_of(spec.get("Labels") or {})
+    lines = [" Privileged:\ttrue"] if request.privileged else []
+    for heading, entries in (("Devices", request.devices), ("Device cgroup rules", request.rules)):
+        lines += [f"{heading}:", *(f" {entry}" for entry in entries)] if entries else []
     if spec.get("CapabilityAdd") or spec.get("CapabilityDrop"):
         lines.append("Capabilities:")
         lines += [
@@ -314,6 +318,14 @@ def _description_lines(description: dict[str, Any]) -> Lines:
     lines.append(f"Engine Version:\t\t{engine.get('EngineVersion', '')}")
     if description.get("SwarmpyVersion"):
         lines.append(f"Swarmpy Version:\t{description['SwarmpyVersion']}")
+    if access := description.get("SwarmpyDevices"):
+        lines += [
+            "Devices:",
+            f" Allow Privileged:\t{'Yes' if access['AllowPrivileged'] else 'No'}",
+            f" Allowed:\t\t{', '.join(access['AllowDevices']) or 'none'}",
+            f" Present:\t\t{', '.join(access['Present']) or 'none'}",
+            f" Engine CDI:\t\t{'Yes' if access['CDI'] else 'No'}",
+        ]
     if engine.get("Labels"):
         lines += ["Engine Labels:", *_label_lines(engine["Labels"], " - ")]
     return lines

@@ -23,7 +23,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSeque
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import ca_rotation, duplicates, features, host_usage
+from swarmpy.plan import ca_rotation, devices, duplicates, features, host_usage
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
@@ -224,6 +224,8 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
     description = command.description or node.description
     if description.host is not None and description.host != node.description.host:
         description = replace(description, host=host_usage.sanitize(description.host))
+    if description.devices is not None and description.devices != node.description.devices:
+        description = replace(description, devices=devices.sanitize(description.devices))
     updated = replace(node, status=new_status, description=description)
     if updated == node:
         return [], Result(id=node.id)

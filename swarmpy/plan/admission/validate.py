@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.model import addressing, service_labels
+from swarmpy.model import addressing, devices, service_labels
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
 from swarmpy.model.limits import MAX_PORTS, MAX_REPLICAS
 from swarmpy.model.specs import (
@@ -356,6 +356,8 @@ def _check_feature_labels(spec: ServiceSpec) -> None:
     try:
         service_labels.check(spec.labels, spec.mode.api_name)
         service_labels.check_container(spec.task_template.container.labels)
+        devices.check_service_labels(spec.labels)
+        devices.parse_labels(spec.task_template.container.labels)
     except service_labels.LabelError as error:
         raise InvalidArgument(str(error)) from None
 

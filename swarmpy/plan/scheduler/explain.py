@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan import features
+from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
@@ -86,6 +86,7 @@ def evaluate_node(
         *_check_state(info.node), *_check_resources(required, info), *_check_plugins(required, info),
         *_check_encryption(required, info.node), *_check_version(required, info.node),
         *_check_constraints(required, info), *_check_platform(required, info),
+        *_check_devices(required, info.node),
         *_check_ports(state, required, info), *_check_max_replicas(required, info, service_id),
     ]  # fmt: skip
     node = info.node
@@ -253,6 +254,13 @@ def _check_platform(required: Requirements, info: NodeInfo) -> list[Obstacle]:
     actual = f"{description.os}/{description.architecture}"
     return [
         Obstacle(f"is {actual}, but the image supports {supported}", f"use an image built for {actual}", 5)
+    ]
+
+
+def _check_devices(required: Requirements, node: Node) -> list[Obstacle]:
+    return [
+        Obstacle(refusal.text, f"{refusal.remedy} on node {node.hostname}", 4)
+        for refusal in devices.refusals(required.devices, node.description.devices)
     ]
 
 

@@ -11,10 +11,11 @@ from functools import lru_cache
 
 import msgspec
 
+from swarmpy.model.devices import NOTHING, Request, request_of
 from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
-from swarmpy.plan import features
+from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
 from swarmpy.plan.nodes import availability
 from swarmpy.plan.scheduler import constraints
@@ -43,6 +44,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     feature_level: int = 0
     named: tuple[tuple[str, str], ...] = ()
     """(kind, name) of the generic resources requested by name; they are also counted in `generic`."""
+    devices: Request = NOTHING
 
     @property
     def static_key(self) -> tuple[object, ...]:
@@ -56,6 +58,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
             self.log_driver,
             self.encrypted,
             self.feature_level,
+            self.devices,
         )
 
 
@@ -85,6 +88,7 @@ def spec_requirements(
         log_driver="" if log == "none" else log,
         encrypted=encrypted,
         feature_level=max([feature_level, *(item.level for item in features.used_by_template(view))]),
+        devices=request_of(view.container.labels),
         named=tuple(
             (named.kind, named.value)
             for resource in reserved.generic_resources
@@ -304,6 +308,12 @@ def _normalize_architecture(name: str) -> str:
     return _ARCHITECTURE_ALIASES.get(name.lower(), name.lower())
 
 
+def _has_devices(required: Requirements, info: NodeInfo) -> bool:
+    return required.devices == NOTHING or not any(
+        devices.refusals(required.devices, info.node.description.devices)
+    )
+
+
 def _host_port_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
     return not required.ports or info.ports.isdisjoint(required.ports)
 
@@ -327,6 +337,18 @@ class Filter:
     def explain(self, nodes: int) -> str:
         """Return the failure message for a number of nodes."""
         return self.singular if nodes == 1 else self.plural.format(nodes)
+
+
+def _device_filter(kind: devices.Kind, problem: str, hint: str = "") -> Filter:
+    """Return the filter for one kind of refusal, so that a pending task's error names the cause."""
+
+    def check(required: Requirements, info: NodeInfo, service_id: str) -> bool:
+        return required.devices == NOTHING or all(
+            refusal.kind != kind
+            for refusal in devices.refusals(required.devices, info.node.description.devices)
+        )
+
+    return Filter(kind, check, f"{problem} on 1 node{hint}", f"{problem} on {{}} nodes{hint}")
 
 
 FILTERS = (
@@ -356,6 +378,12 @@ FILTERS = (
     Filter(
         "platforms", _platform_filter, "unsupported platform on 1 node", "unsupported platform on {} nodes"
     ),
+    _device_filter(
+        "privileged", "privileged access not allowed", ": needs the daemon flag --allow-privileged"
+    ),
+    _device_filter("device-policy", "device not allowed", ": needs the daemon flag --allow-device"),
+    _device_filter("cdi", "no CDI support in the Engine"),
+    _device_filter("device-missing", "missing device"),
     Filter(
         "host-ports",
         _host_port_filter,
@@ -369,8 +397,8 @@ FILTERS = (
         "max replicas per node limit exceed",
     ),
 )
-"""SwarmKit's order, plus `encryption` and `version`. A node is counted under the first filter that it
-fails.
+"""SwarmKit's order, plus `encryption`, `version` and the device filters. A node is counted under the first
+filter that it fails.
 """
 
 
@@ -382,6 +410,7 @@ def passes_static_filters(required: Requirements, info: NodeInfo) -> bool:
         and _version_filter(required, info, "")
         and _constraint_filter(required, info, "")
         and _platform_filter(required, info, "")
+        and _has_devices(required, info)
     )
 
 

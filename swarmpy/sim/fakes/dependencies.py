@@ -139,7 +139,7 @@ class SimDependencies:
         self.engine = machine.make_engine()
         self.images = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = None
+        self.task_access = self.devices = None
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarmpy.cli.client import Client
+from swarmpy.cli.commands.service.devices import apply_device_flags
 from swarmpy.cli.commands.service.flags import create_flags
 from swarmpy.cli.commands.service.label_flags import apply_label_flags
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
@@ -96,6 +97,7 @@ def build_spec(parsed: ParsedArgs) -> Spec:
     ):
         set_field(spec, path, parsed.get_list(flag))
     set_field(spec, f"{_CONTAINER}.Labels", parse_key_values(parsed.get_list("container-label")))
+    apply_device_flags(spec, parsed)
     set_field(spec, f"{_CONTAINER}.Sysctls", parse_key_values(parsed.get_list("sysctl")))
     set_field(spec, f"{_CONTAINER}.Ulimits", merge_ulimits(parsed.get_list("ulimit")))
     set_field(spec, f"{_CONTAINER}.Env", build_env(parsed))

@@ -235,6 +235,7 @@ _SCALAR_FLAGS = (
     Flag("workdir", STRING, "Working directory inside the container", short="w", field=_CONTAINER + "Dir"),
     Flag("cap-add", LIST, "Add Linux capabilities"),
     Flag("cap-drop", LIST, "Drop Linux capabilities"),
+    Flag("privileged", BOOL, "Run privileged containers, on nodes that allow them (swarmpy extension)"),
     *LABEL_FLAGS,
     *_update_config_flags(
         "update",

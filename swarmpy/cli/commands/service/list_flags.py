@@ -6,6 +6,10 @@ from swarmpy.cli.commands.service.dependencies import DEPENDENCIES
 from swarmpy.cli.parser import structured_values
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
+from swarmpy.model.devices import parse_device, parse_rule
+
+_DEVICES = FlagType("list", parse_device, many=True)
+_CGROUP_RULES = FlagType("list", parse_rule, many=True)
 
 # name, type, short flag, help for --X, help for --X-add, help for --X-rm, type of --X-rm
 LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
@@ -44,6 +48,24 @@ LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
         "Add or update a dependency, SERVICE[:started|healthy|completed] (swarmpy extension)",
         "Remove a dependency by its service name (swarmpy extension)",
         DEPENDENCIES,
+    ),
+    (
+        "device",
+        _DEVICES,
+        "",
+        "Add a host device (HOST[:CONTAINER[:PERMISSIONS]]) or a CDI device (swarmpy extension)",
+        "Add or update a host device or a CDI device (swarmpy extension)",
+        "Remove a device by its host path, container path or CDI name",
+        _DEVICES,
+    ),
+    (
+        "device-cgroup-rule",
+        _CGROUP_RULES,
+        "",
+        "Add a rule to the cgroup's list of allowed devices (swarmpy extension)",
+        "Add a device cgroup rule (swarmpy extension)",
+        "Remove a device cgroup rule",
+        _CGROUP_RULES,
     ),
     (
         "dns",

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_resources
+from swarmpy.cli.commands.service.devices import apply_device_flags
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
 from swarmpy.cli.commands.service.label_flags import apply_label_flags
@@ -132,6 +133,7 @@ def apply_update_flags(spec: Spec, parsed: ParsedArgs) -> None:
         _update_labels,
         apply_volume_affinity,
         apply_label_flags,
+        apply_device_flags,
         _update_lists,
         _update_env,
         _update_mounts,

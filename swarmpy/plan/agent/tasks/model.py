@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 import msgspec
 
+from swarmpy.model.devices import NOTHING, Request
 from swarmpy.model.messages import AssignedTask, Payload
-from swarmpy.model.objects import TaskStatus
+from swarmpy.model.objects import DeviceAccess, TaskStatus
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -26,7 +27,7 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     engine_error: str = ""
     """The Engine's error for a failed action. It terminates the task."""
     stop_reason: str = ""
-    """Why the agent is stopping a container that should run: it is unhealthy or lost a link."""
+    """Why the agent is stopping a container that should run: it is unhealthy, lost a link or is forbidden."""
     unstartable_id: str = ""
     """ID of a container that cannot be started and must be recreated; see `reconcile.after_error`."""
     repairs: int = 0
@@ -99,6 +100,8 @@ class WorkerState(msgspec.Struct, frozen=True):
     """The host's boot time in nanoseconds since the epoch."""
     payloads: Mapping[str, Payload] = msgspec.field(default_factory=dict)
     """The secrets and configs that the leader has sent, by ID."""
+    devices: DeviceAccess | None = None
+    """The devices and privileges that this node allows."""
 
 
 # ---- actions; `key` is the task ID, or the container ID if no task is known
@@ -133,6 +136,8 @@ class Create:
     connections: tuple[Connection, ...] = ()
     """The first connection is part of `config`; the others are made before the start."""
     mounts: Mounts | None = None
+    devices: Request = NOTHING
+    """Not part of `config`: the executor adds it after checking the host's device files."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from swarmpy.model.devices import Request, request_of
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
@@ -34,6 +35,7 @@ from swarmpy.plan.agent.tasks.model import (
     WorkerState,
 )
 from swarmpy.plan.agent.tasks.mounts import Mounts, build_mounts
+from swarmpy.plan.devices import policy_violation
 
 _MESSAGES = {
     TaskState.ACCEPTED: "accepted",
@@ -141,12 +143,13 @@ def _plan_task(
         return _plan_terminal(local, container)
     if local.assigned.desired >= TaskState.SHUTDOWN:
         return _plan_shutdown(now, local, container)
-    if local.engine_error:
-        return (_report_error(now, local, local.engine_error),)
+    violation = policy_violation(_device_request(local), node_state.devices)
+    if local.engine_error or (violation and (container is None or container.state == "created")):
+        return (_report_error(now, local, local.engine_error or violation),)
     if container is None:
         return _plan_missing(now, node_state, local)
     if container.alive:
-        return _plan_alive(now, local, container)
+        return _plan_alive(now, local, container, violation)
     if container.state == "created":
         return _plan_created(now, node_state, local, container)
     if 0 < container.started_at < node_state.booted_at and not local.stop_reason:
@@ -156,6 +159,11 @@ def _plan_task(
             Report(local.id, _next_status(now, local, TaskState.SHUTDOWN, "shutdown", container, message)),
         )
     return (_report_exit(now, local, container),)
+
+
+def _device_request(local: LocalTask) -> Request:
+    """Read the spec's labels, never the container's, which include those of its image."""
+    return request_of(template_view(local.assigned.template).container.labels)
 
 
 def _stop_or_remove(local: LocalTask, container: Container) -> Action:
@@ -279,7 +287,10 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         return (*reports, Report(local.id, rejected))
     if not local.prepared:
         return (*reports, Pull(local.id, str(body["Image"]), local.assigned.auth))
-    return (*reports, Create(local.id, local.assigned.name, body, connections, mounts))
+    return (
+        *reports,
+        Create(local.id, local.assigned.name, body, connections, mounts, _device_request(local)),
+    )
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
@@ -323,10 +334,11 @@ def _plan_created(
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start
 
 
-def _plan_alive(now: int, local: LocalTask, container: Container) -> tuple[Action, ...]:
+def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:
     actions: list[Action] = []
     state = local.status.state
     reason = _unhealthy_reason(container) if container.health == "unhealthy" else container.link_error
+    reason = violation or reason
     if local.stop_reason or reason:
         if not local.stop_reason:
             stopping = msgspec.structs.replace(local.status, container_id=container.id)
