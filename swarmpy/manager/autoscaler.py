@@ -82,11 +82,8 @@ class Autoscaler:
             logger.info("autoscaling decision not applied: service=%s error=%s", service.name, error.message)
             return
         if command.replicas != service.view.replicas:
-            logger.info(
-                "service autoscaled: service=%s from=%d to=%d reason=%s",
-                service.name, service.view.replicas, command.replicas, command.reason,
-            )  # fmt: skip
-        elif command.reason:
+            return  # the audit log has the step
+        if command.reason:
             logger.info("autoscaling %s: service=%s reason=%s", command.state, service.name, command.reason)
         else:
             logger.info("autoscaling active: service=%s", service.name)

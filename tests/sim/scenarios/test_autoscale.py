@@ -18,6 +18,7 @@ WINDOW = 60
 @pytest.mark.parametrize("seed", [0, 1])
 def test_new_leader_keeps_the_count_and_waits_a_whole_window(seed, caplog):
     context = ClusterHarness(managers=3, workers=2, seed=seed)
+    caplog.set_level(logging.INFO, "swarmpy.audit")
     caplog.set_level(logging.INFO, "swarmpy.manager.autoscaler")
     spec = json.loads(
         service_spec("web", replicas=1, image="web:1", mark="1", constraints=("node.role==worker",))
@@ -56,5 +57,6 @@ def test_new_leader_keeps_the_count_and_waits_a_whole_window(seed, caplog):
         assert [(item.old, item.new) for item in decisions] == [(2, 5), (5, 2), (2, 5)]
 
     context.run(scenario)
-    assert caplog.text.count("service autoscaled: service=web") == 3
+    steps = [line for line in caplog.messages if line.startswith("service ") and "autoscale" in line]
+    assert [line.partition(":")[0] for line in steps] == ["service updated"] * 3
     assert caplog.text.count("autoscaling paused: service=web reason=metrics are missing from node") == 1
