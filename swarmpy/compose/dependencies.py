@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.readers import Section
+from swarmpy.compose.scope import Scope
 from swarmpy.model import dependencies
 
 CONDITIONS = {
@@ -54,13 +55,15 @@ def _check_mode(where: str, name: str, service: Section, condition: str) -> None
         )
 
 
-def label(service: Section, namespace: str) -> dict[str, str]:
+def label(service: Section, scope: Scope) -> dict[str, str]:
     """Return the label for `depends_on`, merged with the one in `deploy.labels`. Raises ComposeError."""
     if not (entries := service.get("depends_on")):
         return {}
     conditions = dependencies.from_labels(service.get("deploy", {}).get("labels", {}))
     for target, entry in entries.items():
-        conditions[f"{namespace}_{target}".lower()] = CONDITIONS[entry.get("condition") or "service_started"]
+        conditions[scope.service_name(target).lower()] = CONDITIONS[
+            entry.get("condition") or "service_started"
+        ]
     text = dependencies.to_label(conditions)
     try:
         dependencies.parse(text)

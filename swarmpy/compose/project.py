@@ -12,7 +12,7 @@ from swarmpy.compose.readers import Section
 from swarmpy.compose.schema import Variable
 
 
-class _Dumper(yaml.SafeDumper):
+class Dumper(yaml.SafeDumper):
     """Quotes strings that this loader or Docker's would read as numbers, such as `1e3` and `089`."""
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
@@ -21,7 +21,7 @@ class _Dumper(yaml.SafeDumper):
         return self.represent_scalar("tag:yaml.org,2002:str", text, style)
 
 
-_Dumper.add_representer(str, _Dumper.represent_text)
+Dumper.add_representer(str, Dumper.represent_text)
 
 
 @dataclass
@@ -42,7 +42,7 @@ class Project:
     def dump(self) -> str:
         """YAML that loads to the same specs. Secrets appear as their source, never as their value."""
         document = {key: self._plain(self.model[key]) for key in ("name", *KINDS) if self.model.get(key)}
-        return yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=2**30)
+        return yaml.dump(document, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=2**30)
 
     def _plain(self, value: Any) -> Any:
         if isinstance(value, dict):

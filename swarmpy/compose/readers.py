@@ -217,12 +217,12 @@ def named(item: Reader) -> Reader:
 
 
 def record(fields: Mapping[str, Reader], *required: str) -> Reader:
-    """A mapping with fixed keys. `x-` keys and empty values are skipped; other unknown keys are errors."""
+    """A mapping with fixed keys. Empty values and unknown `x-` keys are skipped; others are errors."""
 
     def read(node: Node, path: str, context: Context) -> Section:
         result = Section(node.where)
         for key, item in _entries(node, path).items():
-            if key.startswith("x-"):
+            if key.startswith("x-") and key not in fields:
                 continue
             if key not in fields:
                 advice = suggest(key, fields, "check its indentation, or prefix it with `x-`")

@@ -35,6 +35,7 @@ from swarmpy.compose.readers import (
     size,
     string,
 )
+from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
 from swarmpy.model import grammar
 
 _UNSUPPORTED = "Swarm services do not support it"
@@ -269,6 +270,8 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "stop_grace_period": duration,
     "ulimits": named(_ulimit),
     "volumes": sequence(_mount),
+    NAME_KEY: string,
+    DEFAULT_NETWORK_KEY: boolean,
     **ignored("container_name", "containers are named after their tasks"),
     **ignored("expose links external_links", "services on one network reach each other by name on all ports"),
     **ignored("network_mode", "use `networks`; for the host network, an external network named host"),

@@ -10,6 +10,10 @@ from swarmpy.compose.readers import Section
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 IMAGE_LABEL = "com.docker.stack.image"
+NAME_KEY = "x-swarmpy-name"
+"""A service's name in the cluster, in place of STACK_KEY."""
+DEFAULT_NETWORK_KEY = "x-swarmpy-default-network"
+"""If false, a service without `networks` joins none."""
 
 
 def omit_empty(**fields: Any) -> dict[str, Any]:
@@ -51,6 +55,10 @@ class Scope:
         if legacy and name and legacy != name:
             raise ComposeError(definition.at("name"), "`name` and `external.name` differ; keep only `name`")
         return name or legacy or (key if is_external(definition) else f"{self.namespace}_{key}")
+
+    def service_name(self, key: str) -> str:
+        """The name in the cluster of the service `key`."""
+        return self.model["services"][key].get(NAME_KEY) or f"{self.namespace}_{key}"
 
     def labels(self, section: dict[str, Any]) -> dict[str, str]:
         """The section's `labels` and the stack's label."""

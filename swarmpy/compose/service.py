@@ -7,7 +7,7 @@ from typing import Any
 from swarmpy.compose import dependencies, devices
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
-from swarmpy.compose.scope import IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
+from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
 from swarmpy.model import durations, grammar, service_labels
 
 Json = dict[str, Any]
@@ -36,10 +36,8 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
         ForceUpdate=0,
     )
     return omit_none(
-        Name=f"{scope.namespace}_{name}",
-        Labels=scope.labels(deploy)
-        | dependencies.label(service, scope.namespace)
-        | {IMAGE_LABEL: service["image"]},
+        Name=scope.service_name(name),
+        Labels=scope.labels(deploy) | dependencies.label(service, scope) | {IMAGE_LABEL: service["image"]},
         TaskTemplate=task,
         Mode=_mode(deploy),
         UpdateConfig=_rollout(deploy.get("update_config")),
@@ -50,6 +48,8 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
 
 def service_networks(service: Section) -> Section:
     """The networks that a service joins, by their key in the file."""
+    if not service.get("networks") and service.get(DEFAULT_NETWORK_KEY) is False:
+        return Section(service.where)
     return service.get("networks") or Section(service.where, default=Section(service.where))
 
 
@@ -212,7 +212,8 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
     result = []
     for key, attachment in service_networks(service).items():
         target = scope.name(key, scope.definition("networks", key, attachment.where))
-        aliases = [*attachment.get("aliases", ()), *([] if target in _PREDEFINED_NETWORKS else [name])]
+        needs_alias = target not in _PREDEFINED_NETWORKS and scope.service_name(name) != name
+        aliases = [*attachment.get("aliases", ()), *([name] if needs_alias else [])]
         result.append(
             omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))
         )

@@ -44,7 +44,12 @@ def convert(project: Project, namespace: str) -> Stack:
         named = service.clone()
         named["image"] = image_name(name, service, namespace)
         stack.services.append(service_spec(name, named, scope))
-        stack.locations[f"service/{namespace}_{name}"] = service.where
+        full_name = scope.service_name(name)
+        if first := stack.locations.get(f"service/{full_name}"):
+            raise ComposeError(
+                service.where, f"service {quote(full_name)} is also defined at {first}; rename one"
+            )
+        stack.locations[f"service/{full_name}"] = service.where
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
     for kind, bodies, definitions in (

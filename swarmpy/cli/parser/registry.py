@@ -29,6 +29,7 @@ TOP_LEVEL = {
     "leave": ("Leave the cluster", "swarmpy.cli.commands.swarm.table"),
     "backup": ("Write an encrypted backup of the cluster state", "swarmpy.cli.commands.backup.table"),
     "restore": ("Restore a cluster from a backup", "swarmpy.cli.commands.backup.table"),
+    "import": ("Write stack files for the services of a Docker swarm", "swarmpy.cli.commands.migrate.table"),
     "info": ("Display information about this node and its cluster", "swarmpy.cli.commands.system.table"),
     "events": ("Stream the events of the whole cluster", "swarmpy.cli.commands.system.table"),
     "version": ("Show the versions of the client, daemon and nodes", "swarmpy.cli.commands.system.table"),

@@ -1,0 +1,1 @@
+"""`swarmpy import`: writes the stacks of another cluster to files."""
