@@ -199,6 +199,16 @@ async def test_action_keeps_a_concurrent_change(rig: Rig, visitor: Visitor) -> N
     assert (spec.replicas, spec.labels) == (0, {"by": "another"})
 
 
+async def test_restart_keeps_the_rollback_target(rig: Rig, visitor: Visitor) -> None:
+    key = await rig.create()
+    await visitor.call("POST", f"services/{key}/scale", {"replicas": 5})
+    assert (await visitor.call("POST", f"services/{key}/restart", {}))[0] == 200
+    assert rig.control.current.services[key].view.task_template.force_update == 1
+    seen = {"revision": (await visitor.call("GET", f"services/{key}"))[1]["revision"]}
+    await visitor.call("POST", f"services/{key}/rollback", seen)
+    assert rig.control.current.services[key].view.replicas == 2
+
+
 async def test_rollback_applies_only_to_what_the_user_saw(rig: Rig, visitor: Visitor) -> None:
     key = await rig.create()
     await visitor.call("POST", f"services/{key}/scale", {"replicas": 5})
