@@ -206,6 +206,18 @@ def test_reloaded_node_rejoins(lab: VagrantLab) -> None:
     await_mesh(3)
 
 
+def test_privileged_task_runs_where_the_daemon_allows_it(lab: VagrantLab) -> None:
+    """A sandboxed CI machine may lack a capability, and its Engine then starts no privileged container."""
+    allow = """sed -i 's/^SWARMPY_OPTS="/&--allow-privileged /' /etc/default/swarmpy"""
+    lab.ssh("w2", f"sudo {allow} && sudo systemctl restart swarmpy")
+    lab.ssh("m1", f"swarmpy service create --detach --name admin --privileged --no-resolve-image {IMAGE}")
+    state = "swarmpy service ps --format '{{.Node}} {{.CurrentState}}' admin"
+    until(lambda: lab.ssh("m1", state).startswith("w2 Running"), "the task runs on w2")
+    mount = "mkdir /t && mount -t tmpfs none /t && echo mounted"
+    assert lab.ssh("m1", f"swarmpy exec admin sh -c '{mount}'") == "mounted"
+    lab.ssh("m1", "swarmpy service rm admin")
+
+
 def test_node_add_installs_and_joins_a_bare_machine(lab: VagrantLab) -> None:
     lab.up_bare_machine()
     assert lab.ssh(BARE, "command -v docker swarmpy; ls -d /vagrant/* /opt/swarmpy", check=False) == ""
