@@ -5,8 +5,8 @@ import json
 import pytest
 
 from swarmpy.api import render
+from swarmpy.model import autoscale, dependencies
 from swarmpy.model import commands as c
-from swarmpy.model import dependencies
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan import reconcile, stack
@@ -291,3 +291,17 @@ def test_stack_stores_dependencies_first_and_compares_with_the_held_spec(cluster
     assert {action for _, action, _ in steps(a="", b="a", c="")} == {"keep"}
     with pytest.raises(stack.StackError, match="cycle a -> b -> a"):
         steps(a="b", b="a")
+
+
+def test_autoscaler_leaves_the_count_of_a_held_update_that_ends_autoscaling(cluster):
+    autoscaled = {dependencies.LABEL: "job:completed", autoscale.LABEL: "min=2,max=9,cpu=70"}
+    cluster.deploy("job", **JOB)
+    cluster.deploy("app", 2, Labels=autoscaled)
+    cluster.finish("job")
+    cluster.deploy("job", image="app:2", **JOB)
+    cluster.deploy("app", 6, image="app:2", **needs("job:completed"))
+    version = cluster.state.services["app"].version
+    cluster.submit(c.AutoscaleService(service="app", version=version, replicas=2, state="active"))
+    assert cluster.images("app") == ["app:1"] * 2
+    cluster.finish("job")
+    assert cluster.state.services["app"].view.replicas == 6

@@ -53,11 +53,11 @@ def targets(spec: ServiceSpec, policy: Policy) -> list[Target]:
 
 
 def with_replicas(service: Service, replicas: int) -> Service:
-    """Return the service with another replica count in its spec and in a held one, but not the previous."""
+    """Return the service with another replica count in its spec, and in a held one that autoscales."""
     if replicas == service.view.replicas:
         return service
     held = service.held
-    if held is not None and held.spec:
+    if held is not None and held.spec and policy_of(service.requested.view):
         held = replace(held, spec=_set_replicas(held.spec, replicas))
     return replace(service, spec=_set_replicas(service.spec, replicas), held=held)
 

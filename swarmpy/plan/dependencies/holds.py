@@ -43,10 +43,10 @@ def hold_update(now: int, old: Service, new: Service) -> Service:
         return replace(new, held=None)
     since = now
     if new.view.mode.api_name == "replicated":
-        scaled = with_replicas(old, new.view.replicas)
-        if old.held and scaled is not old and scaled.requested.view == new.view:
+        latest, count = old.requested, new.view.replicas
+        if old.held and latest.view.replicas != count and with_replicas(latest, count).view == new.view:
             since = old.held.since  # scaling does not accept a dependency's rollback
-        old = adopt_spec(scaled, new.view.replicas)
+        old = adopt_spec(with_replicas(old, count), count)
     return replace(
         old, held=DependencyHold(since=since, spec=new.spec, spec_version=new.spec_version, auth=new.auth)
     )
