@@ -36,8 +36,8 @@ class Summary:
     def __init__(self) -> None:
         self._state = ClusterState()
         self._rows: dict[str, dict[str, Json]] = {table: {} for table in TABLES}
-        self._failing: set[str] = set()
-        """Services that recover as time passes, without any change to the cluster state."""
+        self._volatile: set[str] = set()
+        """Services that are failing or held. Their rows change as time passes, or with other services."""
 
     def update(self, now: int, state: ClusterState, managers: ManagersView) -> Iterator[Row]:
         """Yield the rows that differ from those yielded before. The iterator must be exhausted."""
@@ -69,10 +69,10 @@ class Summary:
                 yield "tasks", key, _task(new, task) if is_live else None
         if nodes:
             services.update(service.id for service in new.services if service.view.is_global)
-        for key in services | self._failing:
+        for key in services | self._volatile:
             service = new.services.get(key)
             row = _service(now, new, service) if service else None
-            (self._failing.add if row and row["failing"] else self._failing.discard)(key)
+            (self._volatile.add if row and (row["failing"] or row["held"]) else self._volatile.discard)(key)
             yield "services", key, row
         for key in changed_ids(old.networks, new.networks):
             network = new.networks.get(key)
@@ -149,10 +149,8 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "update": update and {"state": update.state, "message": update.message},
         "can_roll_back": bool(service.requested.previous_spec),
         "failing": failing.summary if failing else "",
-        "pending": next(
-            (task.status.err for task in waiting if task.desired <= TaskState.RUNNING),
-            held.reason if held else "",
-        ),
+        "pending": next((task.status.err for task in waiting if task.desired <= TaskState.RUNNING), ""),
+        "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
         "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
         "networks": {network.target: "" for network in spec.task_template.networks}
         | {vip.network_id: vip.address for vip in service.vips},

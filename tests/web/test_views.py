@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import TaskStatus
+from swarmpy.model.objects import JobRun, JobRuns, TaskStatus
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
@@ -207,3 +207,20 @@ async def test_logs_follow_pause_and_filter(rig: Rig, page: Page) -> None:
         await expect(page.locator(".line .text")).to_have_text(["line 777"])
         await open_tab(page, "Overview")
         await rig.control.readers(0)
+
+
+async def test_scheduled_and_held_services(rig: Rig, page: Page) -> None:
+    key = await rig.create(Name="job", Mode={"ReplicatedJob": {}}, Labels={"io.swarmpy.schedule": "@daily"})
+    await rig.create(Labels={"io.swarmpy.depends-on": "migrate:completed"})
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Services")
+        await expect(row(page, "job")).to_contain_text("Scheduled")
+        await expect(row(page, "web")).to_contain_text("Start blocked")
+        failed = JobRuns(history=(JobRun(number=1, state="failed", reason="exit code 3"),))
+        rig.control.evolve([Put(replace(rig.control.current.services[key], runs=failed))])
+        await expect(row(page, "job")).to_contain_text("Last run failed")
+        await rig.create(Name="migrate", Mode={"ReplicatedJob": {}})
+        await expect(row(page, "web")).to_contain_text("Waiting to start")
+        await go(page, "Services", "web")
+        await expect(page.locator("main")).to_contain_text("Waiting for migrate to complete: 0/1 completed")

@@ -11,6 +11,11 @@ export const severity = (item) => SEVERITY.indexOf(item.tone);
 export const isProblem = (item) => item.tone === "bad" || item.tone === "warn";
 export const isRollingOut = (service) => ["updating", "rollback_started"].includes(service.update?.state);
 
+function holdStatus({ state, reason, first_start: isFirst }) {
+  if (state === "waiting") return status("busy", isFirst ? "Waiting to start" : "Update waiting", reason);
+  return status(isFirst ? "bad" : "warn", `${isFirst ? "Start" : "Update"} ${state}`, reason);
+}
+
 export function serviceStatus(service) {
   const { update, running, total } = service;
   const tone = running ? "warn" : "bad";
@@ -24,6 +29,7 @@ export function serviceStatus(service) {
   if (service.job && service.converged) return status("idle", total ? "Completed" : "Idle");
   if (service.failing) return status(running < total ? "bad" : "warn", "Failing", service.failing);
   if (service.pending) return status(tone, "Unschedulable", service.pending);
+  if (service.held) return holdStatus(service.held);
   if (isRollingOut(service)) return status("busy", update.state === "updating" ? "Updating" : "Rolling back");
   if (service.job) return status("busy", "Running");
   if (!total) return status("idle", service.mode === "global" ? "No eligible node" : "Scaled to 0");

@@ -117,3 +117,17 @@ async def test_changes_add_up_to_a_new_summary(rig: Rig, seed: int) -> None:
         fresh = {(table, key): row for table, key, row in Summary().update(state.at, state, managers)}
         assert {key: row for key, row in rows.items() if row is not None} == fresh
     assert {table for table, _ in rows} == set(TABLES) - {"configs"}
+
+
+async def test_held_service_follows_its_dependency(rig: Rig) -> None:
+    key, summary = await rig.create(Labels={"io.swarmpy.depends-on": "db"}), Summary()
+
+    async def changed_row() -> Any:
+        state, managers = await rig.control.read_state_and_managers()
+        return {name: row for _, name, row in summary.update(state.at, state, managers)}[key]
+
+    row = await changed_row()
+    assert (row["converged"], row["pending"], row["held"]["state"]) == (False, "", "blocked")
+    assert "no such service" in row["held"]["reason"]
+    await rig.create(Name="db", Mode={"Replicated": {"Replicas": 0}})
+    assert "no replicas" in (await changed_row())["held"]["reason"]
