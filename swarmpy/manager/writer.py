@@ -26,7 +26,8 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
 from swarmpy.plan.liveness import begin_term
 from swarmpy.plan.reconcile import Planner, coalesce
-from swarmpy.plan.types import IncrementalWork, Plan
+from swarmpy.plan.schedule.clock import align
+from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Batch, Change, RequestRecord
@@ -211,9 +212,12 @@ class Writer:
         if state.cluster is None:
             return Plan()
         started = self._clock.monotonic()
+        aligned = align(now, self._clock.now() - self.now(), self._store.state, state)
+        if aligned.changes:
+            state = state.with_changes(aligned.changes, at=now)
         plan = await self._run_in_slices(planner.plan_steps(now, state))
         self.counters.planning.observe(self._clock.monotonic() - started)
-        return plan
+        return Plan((*aligned.changes, *plan.changes), earliest([aligned.wake_at, plan.wake_at]))
 
     async def _propose(self, entry: bytes, batch: Batch, audit: list[AuditEntry]) -> tuple[int, bool]:
         """Propose the encoded batch, and log and count it once it is committed."""

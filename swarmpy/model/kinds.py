@@ -110,6 +110,7 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
+        "scheduled": lambda item: () if item.runs is None else ("",),
     },
     references=_service_references,
     redacted=("auth", "previous_auth", "held"),

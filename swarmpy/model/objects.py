@@ -340,7 +340,7 @@ class AutoscaleStatus(StrictStruct, frozen=True, kw_only=True):
 
 
 class JobRun(StrictStruct, frozen=True, kw_only=True):
-    """One run of a scheduled job. Times are cluster time in ns, or 0; a manual run has no `scheduled_at`.
+    """One run of a scheduled job. Times are wall-clock time in ns, or 0; a manual run has no `scheduled_at`.
 
     `state` is queued, running, succeeded, failed, replaced or skipped.
     """
@@ -356,13 +356,15 @@ class JobRun(StrictStruct, frozen=True, kw_only=True):
 
 
 class JobRuns(StrictStruct, frozen=True, kw_only=True):
-    """The runs of a scheduled job. Times are cluster time in ns, or 0 for none."""
+    """The runs of a scheduled job. Times are wall-clock time in ns, or 0 for none."""
 
     due: int = 0
     """The first scheduled time that has not been handled."""
     history: tuple[JobRun, ...] = ()
     """The retained runs, oldest first."""
     last_success: int = 0
+    clock_offset: int = 0
+    """The leader's wall clock minus cluster time, in ns; see plan/schedule/clock.py."""
 
 
 RUN_ACTIVE, RUN_ENDED = "active", "ended"

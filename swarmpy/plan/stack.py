@@ -315,7 +315,7 @@ class _DeploymentDraft:
 
     def _count_restarts(self, service: Service) -> int:
         if not (mode := mode_of(service)).rolling:
-            return mode.target_slots(self.state, service)
+            return mode.target_slots(self.state, service) if service.runs is None else 0
         tasks = (task for task in self.state.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
         return sum(is_dirty(service, task, self.state.nodes.get(task.node_id)) for task in tasks)
 

@@ -10,12 +10,16 @@ import sys
 from dataclasses import replace
 
 import aiohttp
+import msgspec
 import pytest
 
 from swarmpy.api.metrics.endpoint import MAX_CONNECTIONS, MetricsListener
 from swarmpy.model.errors import Unavailable
+from swarmpy.model.objects import JobRun, JobRuns
+from swarmpy.model.specs import SECOND
 from swarmpy.ports import RaftMember, RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
+from swarmpy.state.changes import Put
 from tests import monitoring
 from tests.api.conftest import Rig
 from tests.monitoring import DEPLOY, ROOT, values
@@ -175,3 +179,22 @@ async def test_prometheus_evaluates_every_query(address, tmp_path) -> None:
     finally:
         server.kill()
         await server.wait()
+
+
+async def test_scheduled_job_reports_its_runs(rig: Rig) -> None:
+    await rig.create()
+    key = await rig.create(Name="job", Mode={"ReplicatedJob": {}}, Labels={"io.swarmpy.schedule": "@daily"})
+    become(rig, RaftRole.LEADER)
+    job = rig.control.current.services[key]
+
+    async def reported() -> list[list[float]]:
+        names = ("last_success_timestamp_seconds", "last_run_failed", "next_run_timestamp_seconds")
+        text = await scrape(rig)
+        return [values(text, f"swarmpy_job_{name}") for name in names]
+
+    assert await reported() == [[0], [0], [job.runs.due // SECOND]]
+    states = ("succeeded", "failed", "skipped")
+    history = tuple(JobRun(number=number, state=state) for number, state in enumerate(states, 1))
+    suspended = JobRuns(history=history, last_success=70 * SECOND)
+    rig.control.evolve([Put(msgspec.structs.replace(job, runs=suspended))])
+    assert await reported() == [[70], [1], []]

@@ -20,6 +20,7 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import describe_plan
 from swarmpy.plan.explain import explain
 from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.schedule import clock
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
@@ -308,3 +309,23 @@ def test_job_without_a_schedule_runs_again_and_can_get_one():
     assert cluster.running("job") == [task]
     cluster.finish()
     assert cluster.states == ["succeeded"]
+
+
+def test_stack_plan_announces_no_restart():
+    cluster = Scheduled(job())
+    [step] = stack.plan(
+        cluster.now, cluster.state, stack.Stack("s", services=((job(image="app:2"), ""),)), "x"
+    )
+    assert (step.action, step.restarts) == ("update", 0)
+
+
+def test_clock_that_is_far_behind_for_a_moment_repeats_no_run():
+    cluster = Scheduled(job())
+    cluster.wait()
+    cluster.finish()
+    for offset in (-1000 * 24 * 3600 * SECOND, 0):
+        cluster.put(*clock.align(cluster.now, offset, cluster.state, cluster.state).changes)
+        cluster.wait(1)
+    assert cluster.states == ["succeeded"]
+    cluster.wait()
+    assert cluster.states == ["succeeded", "running"]

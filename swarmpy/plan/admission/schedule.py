@@ -23,7 +23,7 @@ def is_scheduled(old: Service | None, new: Service) -> bool:
 def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service) -> Service:
     """Set the next due time of a created or updated job, and keep its iteration. Raises InvalidArgument."""
     schedule = runs.schedule_of(new.view)
-    due = schedule.next_after(now) if schedule else 0
+    due = schedule.next_after(runs.wall_time(now, new)) if schedule else 0
     if schedule is not None and not due:
         raise InvalidArgument(
             f'the schedule "{schedule.cron}" would never run, because its times do not exist in '

@@ -29,28 +29,30 @@ MAX_REASON_LENGTH = 200
 
 def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey, Slot]) -> Plan:
     """Advance a job that has `runs`. The other planners create the tasks of the run in progress."""
-    updated = service
+    updated, wall = service, runs.wall_time(now, service)
     if (active := runs.find(service, runs.RUNNING)) and (ended := _ended(now, state, service, active, slots)):
         updated = runs.record(updated, ended)
     if runs.is_idle(updated) and (queued := runs.find(updated, runs.QUEUED)):
         updated = runs.start(now, state, updated, queued)
-    if 0 < runs.runs_of(updated).due <= now and (schedule := runs.schedule_of(service.view)):
+    if 0 < runs.runs_of(updated).due <= wall and (schedule := runs.schedule_of(service.view)):
         updated = _handle_due_time(now, state, updated, schedule)
     changes = [] if updated is service else [Put(updated, f"the runs of job {service.name} advanced")]
     due = runs.runs_of(updated).due
-    return Plan((*changes, *_retire_tasks(now, updated, slots)), due if due > now else None)
+    return Plan((*changes, *_retire_tasks(now, updated, slots)), now + due - wall if due > wall else None)
 
 
 def _handle_due_time(now: int, state: ClusterState, service: Service, schedule: Schedule) -> Service:
     """Start, queue or skip the run for the latest scheduled time. Earlier ones share one skipped entry."""
-    first = runs.runs_of(service).due
-    latest = schedule.latest(first, now)
-    service = replace(service, runs=replace(runs.runs_of(service), due=schedule.next_after(now)))
+    first, wall = runs.runs_of(service).due, runs.wall_time(now, service)
+    latest = schedule.latest(first, wall)
+    service = replace(service, runs=replace(runs.runs_of(service), due=schedule.next_after(wall)))
+    if any(run.scheduled_at == latest for run in runs.runs_of(service).history):
+        return service  # the clock was far behind for a while
     if latest != first:
         reason = f"missed, like any other time before {schedule.format_time(latest)}: there was no leader"
         service = runs.record(service, runs.new_run(service, runs.SKIPPED, first, reason))
     active, queued = runs.find(service, runs.RUNNING), runs.find(service, runs.QUEUED)
-    if now - latest > schedule.catch_up:
+    if wall - latest > schedule.catch_up:
         outcome, reason = runs.SKIPPED, "missed: there was no leader until the catch-up window had passed"
     elif active is None or schedule.overlap == REPLACE:
         return runs.start(now, state, service, runs.new_run(service, runs.RUNNING, latest))
@@ -84,7 +86,9 @@ def _ended(
         cause = failure_message(last) if last.status.err else "it was stopped, or its node was lost"
         reason = f"{len(failed)} of {len(used)} tasks failed: {cause}" if len(used) > 1 else cause
     result = runs.FAILED if reason else runs.SUCCEEDED
-    return replace(run, state=result, ended_at=now, reason=reason[:MAX_REASON_LENGTH])
+    return replace(
+        run, state=result, ended_at=runs.wall_time(now, service), reason=reason[:MAX_REASON_LENGTH]
+    )
 
 
 def _is_part_of(task: Task, run: JobRun | None) -> bool:

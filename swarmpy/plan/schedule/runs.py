@@ -29,6 +29,11 @@ def runs_of(service: Service) -> JobRuns:
     return service.runs or JobRuns()
 
 
+def wall_time(now: int, service: Service) -> int:
+    """Convert cluster time to the wall-clock time that the job's schedule follows."""
+    return now + runs_of(service).clock_offset
+
+
 def find(service: Service, *states: str) -> JobRun | None:
     """Return the latest run that is in one of the states."""
     return next((run for run in reversed(runs_of(service).history) if run.state in states), None)
@@ -54,11 +59,12 @@ def start(now: int, state: ClusterState, service: Service, run: JobRun) -> Servi
     """Start `run` as a new job iteration, ending the run in progress if there is one. The spec and the
     rollback target do not change.
     """
+    wall = wall_time(now, service)
     if active := find(service, RUNNING):
         reason = f"run {run.number} started before it finished"
-        service = record(service, replace(active, state=REPLACED, ended_at=now, reason=reason))
+        service = record(service, replace(active, state=REPLACED, ended_at=wall, reason=reason))
     iteration = next_iteration(state, service)
-    started = replace(run, state=RUNNING, iteration=iteration, started_at=now, reason="")
+    started = replace(run, state=RUNNING, iteration=iteration, started_at=wall, reason="")
     return replace(record(service, started), spec_version=iteration, last_execution=now)
 
 

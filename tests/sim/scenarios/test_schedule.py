@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from datetime import UTC, datetime
 
 import pytest
 
@@ -38,5 +39,41 @@ def test_each_time_runs_once_across_a_failover(delay):
         found = [(run.scheduled_at, run.state) for run in state.services["job"].runs.history]
         assert found == [(first + minute * 60 * SECOND, "succeeded") for minute in range(3)]
         assert sum(len(context.box(name).dockerd.all_containers) for name in ("w1", "w2")) == 3
+
+    context.run(scenario)
+
+
+@pytest.mark.parametrize("hours", [5, -5, -72])
+@pytest.mark.parametrize("created", ["before", "after"])
+def test_schedule_follows_a_step_of_the_leaders_clock(hours, created):
+    """As when a virtual machine is resumed, or NTP corrects a clock. No election follows."""
+    context = ClusterHarness(managers=1, workers=0, seed=0)
+    clock = context.box("m1").clock
+
+    async def scenario():
+        clock.jump(80 * 3600 * SECOND)  # keep the certificates valid after a step back
+        context.box("m1").kill()
+        context.box("m1").start()
+        await asyncio.sleep(20)
+        planned = (clock.now() // (60 * SECOND) + hours * 60 + 2) * 60 * SECOND
+        spec = json.loads(service_spec("job", replicas=1, image="job:1", mark="1"))
+        spec["Labels"][schedule.LABEL] = f"{datetime.fromtimestamp(planned // SECOND, UTC):%M %H} * * *"
+        spec["Mode"] = {"ReplicatedJob": {}}
+        spec.pop("UpdateConfig", None)
+        create = CreateService(id="job", spec=json.dumps(spec))
+        if created == "after":
+            clock.jump(hours * 3600 * SECOND)
+        await context.on("m1", lambda: context.control("m1").submit(create))
+        if created == "before":
+            clock.jump(hours * 3600 * SECOND)
+        await asyncio.sleep(150)
+        runs = (await context.on("m1", context.control("m1").read_state)).services["job"].runs
+        if (hours, created) == (-5, "before"):  # that time had passed, and does not count twice
+            assert (runs.history, runs.due) == ((), planned + 24 * 3600 * SECOND)
+            return
+        [run] = runs.history
+        assert (run.scheduled_at, run.state) == (planned, "succeeded")
+        assert 0 <= run.started_at - planned < SECOND
+        assert run.started_at < runs.last_success < clock.now()
 
     context.run(scenario)
