@@ -15,6 +15,7 @@ from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.explain import explain
 from swarmpy.plan.rebalance import planner
+from swarmpy.plan.rebalance.obstacles import tied_to_nodes
 from swarmpy.state import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
@@ -363,3 +364,19 @@ def test_target_that_filled_up_fails_the_rebalance():
     stage.run_agents()
     assert outcome(stage) == ("failed", "web.4 no longer fits on node b: insufficient resources on 1 node")
     assert len(stage.running(WEB)) == 4
+
+
+@pytest.mark.parametrize(
+    ("label", "value", "reason"),
+    [
+        ("devices", "/dev/sdb:/dev/data", "its tasks use the device /dev/sdb of their nodes"),
+        ("privileged", "true", "its tasks have privileged access to their nodes' devices"),
+        ("device-cgroup-rules", "b 8:* rw", "its tasks have privileged access to their nodes' devices"),
+        ("devices", "nvidia.com/gpu=all", ""),
+    ],
+)
+def test_task_stays_with_its_host_devices(label, value, reason):
+    cluster = PlanHarness(make_node("a"))
+    container = {"Image": "app:1", "Labels": {f"io.swarmpy.{label}": value}}
+    key = cluster.create(spec("app", template={"ContainerSpec": container}))
+    assert tied_to_nodes(cluster.state, cluster.state.services[key]) == reason

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.model.devices import Request, request_of
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.rebalance import SKIP_LABEL
@@ -51,12 +52,21 @@ def tied_to_nodes(state: ClusterState, service: Service) -> str:
         here, there = (task_volumes(state, task, node_id) for node_id in "ab")
         if here != there or len(here) < len({mount.source for mount in mounts}):
             return "a replacement would get another volume, because a template names the task or the node"
+    if reason := _device_obstacle(request_of(task.view.container.labels)):
+        return reason
     host_network = any(network.target == "host" for network in task.view.networks)
     if host_network or any(port.publish_mode == "host" for port in service.view.ports):
         return "clients reach its tasks at their nodes' addresses (host-mode port or host network)"
     if task.view.restart_policy.condition == "none":
         return "its restart condition is none, and a move would run a task again"
     return ""
+
+
+def _device_obstacle(request: Request) -> str:
+    """The same path on another node is another disk or adapter. CDI devices count as interchangeable."""
+    if paths := [device.source for device in request.devices if not device.is_cdi]:
+        return f"its tasks use the device {paths[0]} of their nodes"
+    return "its tasks have privileged access to their nodes' devices" if request.needs_privilege else ""
 
 
 def _mount_obstacle(service: Service, mount: Mount) -> str:
