@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from swarmpy import image_transfer as transfer
-from swarmpy.api.context import ApiContext
+from swarmpy.api.context import ApiContext, shielded
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.lifecycle import Role
@@ -40,17 +40,22 @@ class Push:
         """Push the image, or with `dry_run` only identify it. Raises ClusterError."""
         state = await self._context.control().read_state()
         features.require(state, [features.IMAGES])
-        with self._store.hold():
+        async with AsyncExitStack() as holds:
+            holds.enter_context(self._store.hold())
             local, image = await self._export(state)
             self._warn_of_architectures(state, image)
             if dry_run:
                 return image
-            async with AsyncExitStack() as streams:
-                await self._replicate(state, image, streams)
-                await self._context.submit(RecordImage(image=image, name=self._name))
+            await self._replicate(state, image, holds)
+            await shielded(self._commit(image, holds.pop_all()))
         with suppress(EngineError):  # without the tag, this node loads the image like any other
             await self._engine.tag(local, image.id)
         return image
+
+    async def _commit(self, image: Image, holds: AsyncExitStack) -> None:
+        """Record the image, and only then release its blobs: a manager removes those that have no record."""
+        async with holds:
+            await self._context.submit(RecordImage(image=image, name=self._name))
 
     async def _export(self, state: ClusterState) -> tuple[LocalImage, Image]:
         try:
