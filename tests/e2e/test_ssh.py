@@ -207,6 +207,8 @@ def test_node_add_installs_and_joins(
     cluster.swarmpy("node", "rm", "--force", "w1")
     failed, _ = run_installed(site, "node", "add", "--advertise-addr", "nosuch0", "ssh://w1")
     assert (failed.returncode, "joining failed" in failed.stdout) == (1, True)
-    promoted, _ = run_installed(site, "node", "add", "--role", "manager", "ssh://w1")
+    promoted, _ = run_installed(site, "node", "add", "--role", "manager", "--label", "zone=b", "ssh://w1")
     assert "is running already" in promoted.stdout
+    [node] = json.loads(cluster.swarmpy("node", "inspect", "w1").stdout)
+    assert node["Spec"] == {"Labels": {"zone": "b"}, "Role": "manager", "Availability": "active"}
     assert cluster.nodes()["w1"]["ManagerStatus"] in ("Reachable", "Leader")

@@ -25,6 +25,8 @@ from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DOCKER_SWARM_STATE, STATE_DIR
 
 READY_TIMEOUT = 180.0
+PAUSE_MARKER = "/run/swarmpy-node-add.paused"
+"""Exists on a machine from its paused join until it has its labels, so that a second run may activate it."""
 _ADDRESS_FLAGS = ("advertise-addr", "data-path-addr", "listen-addr")
 _SWARMPY = ("swarmpy", "-H", DEFAULT_HOST)
 _STEP_PREFIX = "==> "
@@ -81,6 +83,9 @@ def _is_one_machines_address(text: str) -> bool:
 
 
 def _add_machine(client: Client, parsed: ParsedArgs, machine: SshAddress, manager_address: str) -> None:
+    labels = parse_key_values(parsed.get_list("label"))
+    # A join cannot carry labels, so the node joins paused, and one update labels and activates it.
+    activate = bool(labels) and parsed.get_str("availability", "active").lower() == "active"
     progress = _Progress(machine.host)
     progress.step("Logging in")
     with root_shell(machine) as shell:
@@ -89,16 +94,19 @@ def _add_machine(client: Client, parsed: ParsedArgs, machine: SshAddress, manage
         if node := _existing_node(client, shell, info):
             node_id = node["ID"]
             progress.step("Already in this cluster, so nothing is installed")
-            _warn_of_unapplied(parsed, node, machine.host)
+            activate = activate and _awaits_labels(shell, node)
+            _warn_of_unapplied(parsed, node, machine.host, activate=activate)
         else:
             _require_route(shell, manager_address)
             if info.get("ServerVersion") and info["Swarm"].get("SwarmpyVersion") == __version__:
                 progress.step(f"swarmpy {__version__} is running already")
             else:
                 _install(shell, progress)
-            node_id = _join(client, shell, parsed, manager_address, progress)
-    if labels := parse_key_values(parsed.get_list("label")):
-        add_labels(client, node_id, labels)
+            shell.run(["touch", PAUSE_MARKER] if activate else ["rm", "-f", PAUSE_MARKER])
+            node_id = _join(client, shell, parsed, manager_address, progress, paused=activate)
+        if labels:
+            add_labels(client, node_id, labels, activate=activate)
+            shell.run(["rm", "-f", PAUSE_MARKER])
     progress.step("Waiting until the node is Ready")
     node = _await_ready(client, node_id)
     echo(f"Node {node['Description']['Hostname']} ({node_id}) is Ready as a {node['Spec']['Role']}.")
@@ -146,10 +154,19 @@ def _refusal(reason: str) -> CommandError:
     return CommandError(f"{reason}. Nothing was changed.")
 
 
-def _warn_of_unapplied(parsed: ParsedArgs, node: Any, host: str) -> None:
-    for flag in ("role", "availability"):
+def _awaits_labels(shell: RemoteShell, node: Any) -> bool:
+    """Return whether an interrupted run left the node paused, and nobody has labelled it since."""
+    untouched = node["Spec"]["Availability"] == "pause" and not node["Spec"].get("Labels")
+    return untouched and not shell.run(["test", "-e", PAUSE_MARKER]).status
+
+
+def _warn_of_unapplied(parsed: ParsedArgs, node: Any, host: str, *, activate: bool) -> None:
+    wanted = {"role": parsed.get_str("role")}
+    if not activate:
+        wanted["availability"] = parsed.get_str("availability", "active")
+    for flag, value in wanted.items():
         current = node["Spec"][flag.capitalize()]
-        if parsed.has(flag) and parsed.get_str(flag).lower() != current:
+        if value and value.lower() != current:
             warn(f'Warning: {host} keeps the {flag} "{current}"; change it with `swarmpy node update`')
     version = node["Description"].get("SwarmpyVersion")
     if version and version != __version__:
@@ -174,14 +191,20 @@ def _install(shell: RemoteShell, progress: _Progress) -> None:
 
 
 def _join(
-    client: Client, shell: RemoteShell, parsed: ParsedArgs, manager_address: str, progress: _Progress
+    client: Client,
+    shell: RemoteShell,
+    parsed: ParsedArgs,
+    manager_address: str,
+    progress: _Progress,
+    *,
+    paused: bool,
 ) -> str:
     """Join the machine and return its node's ID."""
     role = parsed.get_str("role", "worker").lower()
     progress.step(f"Joining {manager_address} as a {role}")
-    flags = [
-        f"--{flag}={parsed.get_str(flag)}" for flag in (*_ADDRESS_FLAGS, "availability") if parsed.has(flag)
-    ]
+    flags = [f"--{flag}={parsed.get_str(flag)}" for flag in _ADDRESS_FLAGS if parsed.has(flag)]
+    if availability := "pause" if paused else parsed.get_str("availability"):
+        flags.append(f"--availability={availability}")
     token = client.get("/swarm")["JoinTokens"][role.capitalize()]
     _run_step(
         shell, "joining", [*_SWARMPY, "join", "--token-file=-", *flags, manager_address], progress, token

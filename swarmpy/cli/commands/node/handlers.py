@@ -204,12 +204,14 @@ def update(parsed: ParsedArgs) -> int:
     return 0
 
 
-def add_labels(client: Client, node_id: str, labels: dict[str, str]) -> None:
-    """Add or replace labels of a node."""
+def add_labels(client: Client, node_id: str, labels: dict[str, str], *, activate: bool = False) -> None:
+    """Add or replace labels of a node, and with `activate` make it active in the same update."""
 
     def labelled() -> Any:
         node = client.get(f"/nodes/{path_segment(node_id)}")
         node["Spec"]["Labels"] = (node["Spec"].get("Labels") or {}) | labels
+        if activate:
+            node["Spec"]["Availability"] = "active"
         return node
 
     _update_node(client, labelled)
