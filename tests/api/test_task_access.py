@@ -77,6 +77,17 @@ async def test_inspecting_a_task_still_shows_the_task(rig: Rig, reference: str) 
     assert (await rig.call("GET", f"/containers/{reference}/json"))[0] == 404
 
 
+@pytest.mark.parametrize("reference", [CONTAINER, CONTAINER[:12], TASK.id, TASK.name])
+async def test_a_container_that_cannot_be_inspected_is_not_found(rig: Rig, reference: str) -> None:
+    unreachable, path = rig.control.open_stream, f"/containers/{reference}/json"
+    Agent(rig).messages = [{"status": 500}, {"data": b'{"message": "disk error"}'}, {"eof": True}]
+    status, body = await rig.call("GET", path)
+    assert (status, "disk error" in body["message"]) == (404, True)
+    rig.control.open_stream = unreachable
+    status, body = await rig.call("GET", path)
+    assert (status, "is not reachable" in body["message"]) == (404, True)
+
+
 @pytest.mark.parametrize(
     "messages",
     [

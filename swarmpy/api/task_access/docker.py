@@ -101,13 +101,18 @@ class RemoteContainers:
     # ------------------------------------------------------------ containers
 
     async def inspect(self, request: web.Request) -> web.Response:
-        """GET /containers/{id}/json, from the local Engine if it has the container."""
+        """GET /containers/{id}/json, from the local Engine if it has the container.
+
+        Every failure of the relay is a 404, which is what Docker says of another node's container.
+        """
         local, reference = await self._local.inspect(request), request.match_info["id"]
         if local.status != 404 or self._context.local.control is None:
             return local
-        with plain_errors():
+        try:
             state = await self._state()
             task = task_targets.by_container(state, reference)
+        except ClusterError as error:
+            raise HttpError(404, f"No such container: {reference}: {error.message}") from None
         if task is None:
             return local
         # `docker inspect TASK` asks here first and stops at a success, so that must include the task.
@@ -115,12 +120,14 @@ class RemoteContainers:
         try:
             remote = reach(self._context, state, task)
             reply, data = await _call(remote, "inspect", request)
-            if reply.status != 200 or not names_task:
+            if reply.status != 200:
+                raise Unavailable(f"node {remote.node.hostname}: {remote.decode(data).get('message')}")
+            if not names_task:
                 return _response(reply, data)
             return render.json_response(remote.decode(data) | render_task(state, task))
         except ClusterError as error:
-            status = 404 if names_task or isinstance(error, NotFound) else 503
-            raise HttpError(status, f"cannot reach task {task.name}: {error.message}") from None
+            reason = f"cannot reach task {task.name}: {error.message}"
+            raise HttpError(404, f"No such container: {reference}: {reason}") from None
 
     async def stat_path(self, request: web.Request) -> web.Response:
         """HEAD /containers/{id}/archive."""
