@@ -16,6 +16,7 @@ from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.host_monitor import HostMonitor
+from swarmpy.agent.image_volumes import ImageVolumeStreams
 from swarmpy.agent.images import ImageStreams
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
@@ -231,7 +232,7 @@ class Agent:
             devices=self._devices,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
-        handlers |= self._volumes.handlers() | UsageStreams(engine, self._worker.container_of).handlers()
+        handlers |= self._volumes.handlers() | self._container_handlers()
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
@@ -367,6 +368,11 @@ class Agent:
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components
+
+    def _container_handlers(self) -> dict[str, StreamHandler]:
+        """Return the stream handlers that report on the tasks' containers."""
+        engine, find = self._engine, self._worker.container_of
+        return UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
 
     def _image_components(
         self, ports: ImagePorts | None, transport: RpcTransport

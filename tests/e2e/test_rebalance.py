@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.traffic import traffic, wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240), pytest.mark.usefixtures("patience_with_nodes")]
@@ -60,6 +60,26 @@ def test_all_skips_what_must_stay_and_a_failed_replacement_keeps_the_old_task(cl
     assert "fixed: skipped: it has the label io.swarmpy.skip-rebalance=true" in result.stdout
     assert "picky: rebalance failed: the replacement of picky.2 failed on node w2" in result.stderr
     assert {name: {task["ID"] for task in cluster.tasks(name)} for name in before} == before
+
+
+@pytest.mark.full
+def test_a_volume_that_only_the_image_declares_keeps_its_task_in_place(cluster: Cluster) -> None:
+    image = "registry:5000/declares-volume:1"
+    container = cluster.engine("create", WEB_1, node="m1").stdout.strip()
+    cluster.engine("commit", "--change", "VOLUME /data/", container, image, node="m1")
+    cluster.engine("rm", container, node="m1")
+    cluster.engine("push", "-q", image, node="m1")
+    set_w2(cluster, "pause")
+    flags = ("--replicas", "2", *ON_WORKERS)
+    cluster.create("db", *flags, image=image)
+    cluster.create("cache", *flags, "--mount", "type=tmpfs,target=/data", image=image)
+    before = {task["ID"] for task in cluster.wait_running("db", 2, seconds=90)}
+    cluster.wait_running("cache", 2, seconds=90)
+    set_w2(cluster, "active")
+    output = cluster.swarmpy("service", "rebalance", "db", "cache", node="m2", seconds=120).stdout
+    assert "db.2: skipped: its image declares a volume at /data, and" in output
+    assert "cache.2: moved to w2" in output
+    assert {task["ID"] for task in cluster.tasks("db")} == before
 
 
 @pytest.mark.full

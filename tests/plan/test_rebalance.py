@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.image_volumes import ImageVolumes
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
@@ -37,10 +38,15 @@ def cluster(*specs, old=("a",), new=("b",), history=5):
     return stage
 
 
+def no_image_volumes(state):
+    return ImageVolumes({task.id: () for task in planner.candidates(state, state.services)})
+
+
 def plans(stage, *keys):
+    volumes = no_image_volumes(stage.state)
     if not keys:
-        return planner.plan_all(stage.state)
-    return planner.plan_named(stage.state, [stage.state.services[key] for key in keys])
+        return planner.plan_all(stage.state, volumes)
+    return planner.plan_named(stage.state, [stage.state.services[key] for key in keys], volumes)
 
 
 def start(stage, *keys):
@@ -74,6 +80,14 @@ NFS = {"DriverConfig": {"Name": "local", "Options": {"type": "nfs"}}}
 
 
 # ---- planning
+
+
+def test_other_tasks_move_in_place_of_one_with_an_image_volume_or_without_a_report():
+    stage = cluster(spec("web", replicas=4))
+    slots = {task.slot: task.id for task in stage.state.tasks}
+    volumes = ImageVolumes({slots[1]: (), slots[2]: (), slots[3]: ("/data",)})
+    [plan] = planner.plan_all(stage.state, volumes)
+    assert (sorted(move.slot for move in plan.moves), sorted(plan.staying)) == ([1, 2], [3, 4])
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import posixpath
 import re
 import struct
 from collections.abc import AsyncIterator, Iterable, Mapping
@@ -87,8 +88,16 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         started_at=parse_timestamp(str(state.get("StartedAt") or "")),
         finished_at=parse_timestamp(str(state.get("FinishedAt") or "")),
         ports=_published_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
+        image_volumes=_image_volumes(inspected),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )
+
+
+def _image_volumes(inspected: Mapping[str, Any]) -> tuple[str, ...]:
+    requested = (inspected.get("HostConfig") or {}).get("Mounts") or ()
+    volumes = (mount for mount in inspected.get("Mounts") or () if mount.get("Type") == "volume")
+    paths = {posixpath.normpath(mount["Destination"]) for mount in volumes}
+    return tuple(sorted(paths - {posixpath.normpath(mount["Target"]) for mount in requested}))
 
 
 def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str, Any]]) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from swarmpy.api import lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError
+from swarmpy.api.volumes import image_volumes
 from swarmpy.model.objects import RebalanceMove
 from swarmpy.plan.rebalance import planner
 from swarmpy.plan.rebalance.progress import is_running, move_states
@@ -42,12 +43,17 @@ class RebalanceApi:
         query = body.convert(_RebalanceBody, await body.read_object(request))
         if query.all == bool(query.services):
             raise HttpError(400, "specify either Services or All")
-        state = await self._context.control().read_state()
+        control = self._context.control()
+        state = await control.read_state()
+        named = [lookup.service(state, reference) for reference in query.services]
+        tasks = await asyncio.to_thread(planner.candidates, state, named or state.services)
+        volumes = await image_volumes.collect(control, state, tasks)
+        state = await control.read_state()  # a slow node may have taken seconds
         if query.all:
-            plans = await asyncio.to_thread(planner.plan_all, state)
+            plans = await asyncio.to_thread(planner.plan_all, state, volumes)
         else:
-            named = [lookup.service(state, reference) for reference in query.services]
-            plans = await asyncio.to_thread(planner.plan_named, state, named)
+            named = [lookup.service(state, service.id) for service in named]
+            plans = await asyncio.to_thread(planner.plan_named, state, named, volumes)
         command = planner.as_command(plans, self._context.request_id(request))
         if command.plans and not query.plan:
             await self._context.submit(command)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.devices import Request, request_of
+from swarmpy.model.image_volumes import ImageVolumes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.rebalance import SKIP_LABEL
@@ -96,3 +97,14 @@ def immovable(state: ClusterState, task: Task) -> str:
     if not is_active(node):
         return f"node {node.hostname} is set to {availability(node).api_name}"
     return "" if is_ready(node) else f"node {node.hostname} is not ready"
+
+
+def image_volume(state: ClusterState, task: Task, volumes: ImageVolumes) -> str:
+    """Return the reason unless the task's node has reported that it has no volume from its image."""
+    paths = volumes.paths.get(task.id)
+    if paths is None:
+        unreported = f"node {state.nodes[task.node_id].hostname} did not report its container"
+        return f"cannot check it for volumes: {volumes.missing.get(task.node_id, unreported)}"
+    if paths:
+        return f"its image declares a volume at {', '.join(paths)}, and the data would stay behind"
+    return ""

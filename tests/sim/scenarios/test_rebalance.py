@@ -9,6 +9,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.rebalance import planner
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.test_broken_log import ClusterHarness
+from tests.plan.test_rebalance import no_image_volumes
 
 MANAGERS = ("m1", "m2", "m3")
 SPEC = {
@@ -53,7 +54,7 @@ def test_leader_failover_during_a_rebalance(seed):
         await context.until(lambda: serving() == 6)
         await set_spare("active")
         counts.clear()
-        await submit(planner.as_command(planner.plan_all(store.state)))
+        await submit(planner.as_command(planner.plan_all(store.state, no_image_volumes(store.state))))
         await context.until(lambda: serving() and len(seen) == 8)
         context.box(leader).kill()
         await context.until(lambda: serving() and store.state.services["web"].rebalance.completed_at, 120)
