@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.tasks.executor import CREATE_MAX_HOLD, CREATE_YIELD_TIMEOUT, TaskExecutor
 from swarmpy.agent.tasks.images import MAX_CONCURRENT_PULLS
@@ -21,6 +22,11 @@ async def hold_permit(
     async with turns.acquire():
         started[number] = asyncio.get_running_loop().time()
         await asyncio.sleep(seconds)
+
+
+def executor_for(engine: Any) -> TaskExecutor:
+    unused = cast(Any, None)
+    return TaskExecutor(engine, unused, unused, unused, devices=DeviceGrants())
 
 
 def in_virtual_time(scene: Coroutine[Any, Any, None]) -> None:
@@ -101,7 +107,7 @@ def test_starts_take_priority_over_creates() -> None:
 
     async def scene() -> None:
         engine = Slow()
-        executor = TaskExecutor(cast(Any, engine), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = executor_for(engine)
 
         async def both(name: str) -> None:
             await executor.execute(Start(name, await executor.execute(Create(name, name, {}, ()))))
@@ -125,7 +131,7 @@ def test_hung_create_does_not_block_starts() -> None:
             await asyncio.sleep(1)
 
     async def scene() -> None:
-        executor = TaskExecutor(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = executor_for(Hanging())
         making = [asyncio.ensure_future(executor.execute(Create(name, name, {}, ()))) for name in "abcd"]
         await asyncio.sleep(1)
         await executor.execute(Start("ready", "ready"))
@@ -149,7 +155,7 @@ def test_hung_starts_do_not_block_creates() -> None:
             await asyncio.sleep(120)
 
     async def scene() -> None:
-        executor = TaskExecutor(cast(Any, Hanging()), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = executor_for(Hanging())
 
         async def again(name: str) -> None:
             while True:
@@ -188,7 +194,7 @@ def test_slow_pulls_do_not_block_others() -> None:
             await asyncio.sleep(1e9 if image == "huge" else 1)
 
     async def scene() -> None:
-        executor = TaskExecutor(cast(Any, Registry()), cast(Any, None), cast(Any, None), cast(Any, None))
+        executor = executor_for(Registry())
         slow = [
             asyncio.create_task(executor.execute(Pull(str(number), "huge")))
             for number in range(MAX_CONCURRENT_PULLS)

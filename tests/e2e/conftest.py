@@ -46,6 +46,9 @@ def reusable_cluster() -> Iterator[ReusableCluster]:
 @pytest.fixture
 def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three managers and two workers, all Ready, with no services and no networks but `ingress`."""
+    assert request.node.get_closest_marker("lab"), (
+        "mark this test `lab`, or it runs beside the parallel tests"
+    )
     made = reusable_cluster.get()
     made.destructive = request.node.get_closest_marker("destructive") is not None
     yield made

@@ -9,6 +9,8 @@ import pytest
 from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster, wait_until
 
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
+
 SLEEPER = "registry:5000/sleeper"
 DEVICES = "/run/test-devices"
 """On the node's own tmpfs. Its files are copies of /dev/zero."""
