@@ -1,7 +1,7 @@
 """Rendering of cluster objects as Docker API JSON, with Docker's field names, timestamps and omissions.
 
 Specs are returned as stored, embedded with `msgspec.Raw` without parsing. Defaults are never stored;
-`with_defaults` adds them on request.
+`model.specs.defaults` adds them on request.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, DeviceAccess, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
+from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
 from swarmpy.plan.ca_rotation import has_completed
 from swarmpy.plan.devices import usable_devices
 from swarmpy.plan.features import stall_reason
@@ -75,7 +76,7 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
     endpoint, item = _endpoint(item), item.requested
     if item.held is not None:
         result["HeldSince"] = timestamp(item.held.since)
-    result["Spec"] = with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
+    result["Spec"] = service_with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
     if item.previous_spec:
         result["PreviousSpec"] = _raw(item.previous_spec)
     result["Endpoint"] = endpoint
@@ -157,31 +158,6 @@ def service_status(state: ClusterState, item: Service) -> Json:
         "DesiredTasks": mode_of(item).desired_tasks(item, tasks),
         "CompletedTasks": sum(is_job_completion(item, task) for task in tasks),
     }
-
-
-def with_defaults(spec: Json) -> Json:
-    """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
-    task = spec.setdefault("TaskTemplate", {})
-    container = task.get("ContainerSpec")
-    if container is not None:
-        container.setdefault("StopGracePeriod", 10 * SECOND)
-        container.setdefault("DNSConfig", {})
-    task.setdefault("Resources", {})
-    restart = task.setdefault("RestartPolicy", {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
-    restart.setdefault("Condition", "any")
-    restart.setdefault("Delay", 5 * SECOND)
-    restart.setdefault("MaxAttempts", 0)
-    task.setdefault("Placement", {})
-    is_job = not spec.get("Mode", {}).keys().isdisjoint(("ReplicatedJob", "GlobalJob"))
-    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
-        config = spec.setdefault(key, {"Parallelism": 1})
-        config.setdefault("Parallelism", 0)
-        config.setdefault("FailureAction", "pause")
-        config["Monitor"] = config.get("Monitor") or 5 * SECOND
-        config.setdefault("MaxFailureRatio", 0)
-        config.setdefault("Order", "stop-first")
-    spec.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
-    return spec
 
 
 # ---------------------------------------------------------------- tasks
@@ -330,7 +306,7 @@ def _generic_resources(resources: Iterable[Resource]) -> list[Json]:
 def cluster(item: Cluster) -> Json:
     """Render the cluster without tokens or keys, for GET /info."""
     result = object_meta(item)
-    result["Spec"] = _swarm_spec(json.loads(item.spec or "{}"))
+    result["Spec"] = swarm_with_defaults(json.loads(item.spec or "{}"))
     result["TLSInfo"] = tls_info(item.root_cert)
     if item.root_rotation is not None:  # as in Docker, the issuer is the one that nodes are moving to
         result["TLSInfo"] = {**tls_info(item.root_rotation.new_cert), "TrustRoot": item.root_cert}
@@ -345,49 +321,6 @@ def cluster_with_tokens(item: Cluster) -> Json:
     """Render the cluster with its join tokens, for GET /swarm."""
     tokens = {"Worker": item.worker_token, "Manager": item.manager_token}
     return {**cluster(item), "JoinTokens": tokens}
-
-
-_SWARM_DEFAULTS: Json = {
-    "Name": "default",
-    "Labels": {},
-    "Orchestration": {"TaskHistoryRetentionLimit": 5},
-    "Raft": {
-        "SnapshotInterval": 10000,
-        "KeepOldSnapshots": 0,
-        "LogEntriesForSlowFollowers": 500,
-        "ElectionTick": 10,
-        "HeartbeatTick": 1,
-    },
-    "Dispatcher": {"HeartbeatPeriod": 5 * SECOND},
-    "CAConfig": {"NodeCertExpiry": 90 * 24 * 3600 * SECOND},
-    "TaskDefaults": {},
-    "EncryptionConfig": {"AutoLockManagers": False},
-}
-CA_SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
-
-
-def _swarm_spec(spec: Json) -> Json:
-    """Return the spec with Docker's defaults for unset fields. Docker treats 0 as unset for some of them."""
-    result: Json = dict(spec)
-    for key, default in _SWARM_DEFAULTS.items():
-        given = spec.get(key)
-        if isinstance(default, Mapping) and isinstance(given, Mapping):
-            parts = {name: given.get(name) for name in default}
-            retained = {name: item for name, item in given.items() if name not in CA_SECRET_FIELDS}
-            filled = {
-                name: default[name] if part is None or (part == 0 and name in _ZERO_IS_UNSET) else part
-                for name, part in parts.items()
-            }
-            result[key] = {**retained, **filled}
-        else:
-            result[key] = given or default
-    return result
-
-
-_ZERO_IS_UNSET = frozenset(
-    {"SnapshotInterval", "LogEntriesForSlowFollowers", "ElectionTick", "HeartbeatTick", "HeartbeatPeriod",
-     "NodeCertExpiry"}
-)  # fmt: skip
 
 
 @lru_cache(maxsize=16)

@@ -17,6 +17,9 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
 from swarmpy.model.objects import AnyObject, Cluster, Image, Network, Node, Service, StoredFile, Task, kind_of
+from swarmpy.model.specs import ServiceSpec, SwarmSpec
+from swarmpy.model.specs.base import convert_spec, parse_spec
+from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
 from swarmpy.plan.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.schedule.notes import changed_runs, run_fields
@@ -195,7 +198,7 @@ def _service(old: Service | None, new: Service | None, command: c.AnyCommand | N
             old, new = old.requested, new.requested
         rolled_back = new.update is not None and new.update.state == "rollback_started"
         was, now = _summary(old), _summary(new)
-        fields["changed"] = ",".join(changed_fields(old.view, new.view))
+        fields["changed"] = ",".join(changed_fields(_service_spec(old), _service_spec(new)))
         for key in (key for key in now if was[key] != now[key]):
             fields |= {key: now[key], f"old_{key}": was[key]}
         if isinstance(command, c.AutoscaleService):
@@ -261,7 +264,7 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
         if f"{role}_token" in differing:
             yield AuditEntry("join token rotated", {"role": role})
     others = [name for name in differing if name not in _CLUSTER_BOOKKEEPING | _CLUSTER_FIELDS_WITH_LINES]
-    if changed := [*changed_fields(old.view, new.view), *others]:
+    if changed := [*changed_fields(_swarm_spec(old), _swarm_spec(new)), *others]:
         yield AuditEntry("cluster updated", {"changed": ",".join(changed)})
 
 
@@ -289,6 +292,18 @@ def _named_object(state: ClusterState, old: Any, new: Any) -> Iterator[AuditEntr
     elif old.spec != new.spec:
         changed = ",".join(changed_fields(old.view, new.view))
         yield AuditEntry(f"{kind.name} updated", {**fields, "changed": changed})
+
+
+def _service_spec(service: Service) -> ServiceSpec:
+    """Return the spec with its defaults. Clients send back those that they were shown, which is no change."""
+    spec = service_with_defaults(parse_spec(service.spec))
+    if service.view.mode.api_name == "replicated":
+        spec["Mode"] = {"Replicated": {"Replicas": service.view.replicas}}
+    return convert_spec(ServiceSpec, spec)
+
+
+def _swarm_spec(cluster: Cluster) -> SwarmSpec:
+    return convert_spec(SwarmSpec, swarm_with_defaults(parse_spec(cluster.spec)))
 
 
 def changed_fields(old: msgspec.Struct, new: msgspec.Struct, prefix: str = "") -> Iterator[str]:

@@ -10,6 +10,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.api import render
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.store import Store
 from swarmpy.model import commands as c
@@ -17,6 +18,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, Ambiguous
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Image, NodeDescription, RootRotation, TaskStatus
+from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.audit import describe_command
 from swarmpy.plan.ca_rotation import step_id
 from swarmpy.ports import AmbiguousError
@@ -185,6 +187,24 @@ async def test_secrets_networks_and_cluster_settings(leader: Leader) -> None:
     assert rotated == "join token rotated: role=worker"
     assert re.fullmatch(r"cluster updated: changed=\S*Orchestration.TaskHistoryRetentionLimit\S*", updated)
     assert await leader.do(c.AddPools(pools=("172.30.0.0/16",))) == ["cluster updated: changed=address_pools"]
+
+
+async def test_defaults_that_are_written_out_are_no_change(leader: Leader) -> None:
+    state = leader.store.state
+    spec = render.cluster(state.cluster)["Spec"] | {"Dispatcher": {"HeartbeatPeriod": 30 * 10**9}}
+    assert await leader.do(c.UpdateCluster(version=state.cluster.version, spec=json.dumps(spec))) == [
+        "cluster updated: changed=Dispatcher.HeartbeatPeriod"
+    ]
+    node = leader.store.state.nodes["m1"]
+    spec = {"Name": "", "Role": "manager", "Availability": "active", "Labels": {"a": "b"}}
+    assert await leader.do(c.UpdateNode(node="m1", version=node.version, spec=json.dumps(spec))) == [
+        "node updated: node=m1 id=m1 changed=Labels"
+    ]
+    await leader.do(create("web", 0))
+    lines = await leader.update_web(lambda spec: service_with_defaults(spec).update(Labels={"a": "b"}))
+    assert lines[0] == "service updated: service=web id=id-web changed=Labels"
+    lines = await leader.update_web(lambda spec: spec.update(UpdateConfig={}))
+    assert lines[0] == "service updated: service=web id=id-web changed=UpdateConfig.Parallelism"
 
 
 async def test_a_ca_rotation_has_no_line_for_each_confirmation(leader: Leader) -> None:

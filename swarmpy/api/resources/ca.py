@@ -13,6 +13,7 @@ from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError
 from swarmpy.model.objects import Cluster, RootRotation
 from swarmpy.model.specs.base import UInt64
+from swarmpy.model.specs.defaults import CA_SECRET_FIELDS
 from swarmpy.pki import ca, roots, tokens
 from swarmpy.pki.errors import PkiError
 from swarmpy.plan import ca_rotation
@@ -36,7 +37,7 @@ def take_request(spec: render.Json, cluster: Cluster) -> RotationRequest:
     if not isinstance(config, dict):
         return RotationRequest()  # the spec's validation reports it
     request = body.convert(RotationRequest, config)
-    config = {name: value for name, value in config.items() if name not in render.CA_SECRET_FIELDS}
+    config = {name: value for name, value in config.items() if name not in CA_SECRET_FIELDS}
     if counter := request.force_rotate or cluster.view.ca_config.rotations:
         config["ForceRotate"] = counter
     if config or spec.get("CAConfig"):

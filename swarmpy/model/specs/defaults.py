@@ -1,0 +1,78 @@
+"""Docker's defaults for the fields that a stored spec leaves out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from swarmpy.model.specs.base import SECOND
+
+Json = dict[str, Any]
+
+
+def service_with_defaults(spec: Json) -> Json:
+    """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
+    task = spec.setdefault("TaskTemplate", {})
+    container = task.get("ContainerSpec")
+    if container is not None:
+        container.setdefault("StopGracePeriod", 10 * SECOND)
+        container.setdefault("DNSConfig", {})
+    task.setdefault("Resources", {})
+    restart = task.setdefault("RestartPolicy", {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
+    restart.setdefault("Condition", "any")
+    restart.setdefault("Delay", 5 * SECOND)
+    restart.setdefault("MaxAttempts", 0)
+    task.setdefault("Placement", {})
+    is_job = not spec.get("Mode", {}).keys().isdisjoint(("ReplicatedJob", "GlobalJob"))
+    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
+        config = spec.setdefault(key, {"Parallelism": 1})
+        config.setdefault("Parallelism", 0)
+        config.setdefault("FailureAction", "pause")
+        config["Monitor"] = config.get("Monitor") or 5 * SECOND
+        config.setdefault("MaxFailureRatio", 0)
+        config.setdefault("Order", "stop-first")
+    spec.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
+    return spec
+
+
+_SWARM_DEFAULTS: Json = {
+    "Name": "default",
+    "Labels": {},
+    "Orchestration": {"TaskHistoryRetentionLimit": 5},
+    "Raft": {
+        "SnapshotInterval": 10000,
+        "KeepOldSnapshots": 0,
+        "LogEntriesForSlowFollowers": 500,
+        "ElectionTick": 10,
+        "HeartbeatTick": 1,
+    },
+    "Dispatcher": {"HeartbeatPeriod": 5 * SECOND},
+    "CAConfig": {"NodeCertExpiry": 90 * 24 * 3600 * SECOND},
+    "TaskDefaults": {},
+    "EncryptionConfig": {"AutoLockManagers": False},
+}
+CA_SECRET_FIELDS = ("SigningCACert", "SigningCAKey")
+
+
+def swarm_with_defaults(spec: Json) -> Json:
+    """Return the spec with Docker's defaults for unset fields. Docker treats 0 as unset for some of them."""
+    result: Json = dict(spec)
+    for key, default in _SWARM_DEFAULTS.items():
+        given = spec.get(key)
+        if isinstance(default, Mapping) and isinstance(given, Mapping):
+            parts = {name: given.get(name) for name in default}
+            retained = {name: item for name, item in given.items() if name not in CA_SECRET_FIELDS}
+            filled = {
+                name: default[name] if part is None or (part == 0 and name in _ZERO_IS_UNSET) else part
+                for name, part in parts.items()
+            }
+            result[key] = {**retained, **filled}
+        else:
+            result[key] = given or default
+    return result
+
+
+_ZERO_IS_UNSET = frozenset(
+    {"SnapshotInterval", "LogEntriesForSlowFollowers", "ElectionTick", "HeartbeatTick", "HeartbeatPeriod",
+     "NodeCertExpiry"}
+)  # fmt: skip
