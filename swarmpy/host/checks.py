@@ -123,7 +123,7 @@ def _engine(seen: Observed) -> Iterator[Finding]:
 
 
 def _docker_swarm(seen: Observed) -> Iterator[Finding]:
-    if seen.engine is None:
+    if seen.engine is None or "Swarm" not in seen.engine:
         return
     if in_docker_swarm(seen.engine):
         message = "the Engine is part of a Docker swarm, which uses the same ports"

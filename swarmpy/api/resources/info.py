@@ -55,6 +55,8 @@ class InfoApi:
             result["Warnings"] = list(result["ServerErrors"])
         except msgspec.DecodeError as error:
             return error_response(500, f"the Docker Engine returned invalid JSON for GET /info: {error}")
+        if engine_state := (result.get("Swarm") or {}).get("LocalNodeState"):
+            result["SwarmpyEngineSwarmState"] = engine_state
         result["Swarm"] = await self.swarm_info()
         if result["Swarm"].get("Managers") == 2:
             result["Warnings"] = [*(result.get("Warnings") or []), TWO_MANAGERS_WARNING]

@@ -10,7 +10,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import Client, DaemonUnreachableError, is_remote, resolve_host, socket_path
+from swarmpy.cli.client import (
+    DEFAULT_HOST,
+    Client,
+    DaemonUnreachableError,
+    is_remote,
+    resolve_host,
+    socket_path,
+)
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, probe
@@ -83,11 +90,29 @@ def _engine_config_error() -> str:
     return ""
 
 
+def _engine_of_daemon(host: str) -> tuple[dict[str, Any] | None, str]:
+    """Return the Engine's /info as the daemon at `host` reports it, in the manner of `try_get`."""
+    info, error = try_get(host, "/info", "the swarmpy daemon")
+    if info is None:
+        return None, error
+    if errors := info.get("ServerErrors"):
+        return None, "; ".join(errors)
+    info.pop("Swarm", None)  # it describes the swarmpy cluster
+    if state := info.get("SwarmpyEngineSwarmState"):  # version 0.1.0 does not report it
+        info["Swarm"] = {"LocalNodeState": state}
+    return info, ""
+
+
 def _observe(parsed: ParsedArgs) -> checks.Observed:
     status, daemon_error = try_get(parsed.host, "/swarmpy/v1/status", "the swarmpy daemon")
     # The daemon reports its Engine and state paths; older versions do not.
     paths = (status or {}).get("paths", {})
-    engine, engine_error = try_get(paths.get("engine", ENGINE_HOST), "/info", "the Docker Engine")
+    # Another daemon may be in a mount namespace of its own, where the Engine's paths mean other files.
+    other_daemon = status is not None and resolve_host(parsed.host) != DEFAULT_HOST
+    if other_daemon:
+        engine, engine_error = _engine_of_daemon(parsed.host)
+    else:
+        engine, engine_error = try_get(paths.get("engine", ENGINE_HOST), "/info", "the Docker Engine")
     directories = [paths.get("state", str(STATE_DIR)), (engine or {}).get("DockerRootDir")]
     managers = [manager["address"] for manager in status["node"]["managers"]] if status else []
     with ThreadPoolExecutor() as pool:
@@ -100,7 +125,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         engine=engine,
         engine_error=engine_error,
-        engine_config_error=_engine_config_error(),
+        engine_config_error="" if other_daemon else _engine_config_error(),
         status=status,
         daemon_error=daemon_error,
         bound_ports=probe.bound_ports(),
