@@ -110,6 +110,24 @@ async def test_an_invalid_port_is_refused(rig: Rig, port: str) -> None:
     assert (await rig.call("POST", f"/swarmpy/v1/targets/web/connect?port={port}"))[0] == 400
 
 
+@pytest.mark.parametrize("reference", ["web", "web.1", TASK.id, TASK.id[:12], TASK.name])
+async def test_stats_accepts_the_references_of_exec(rig: Rig, reference: str) -> None:
+    service, sampled = await rig.create(), []
+    state = rig.control.current
+    task = replace(TASK, service_id=service, node_id=next(iter(state.nodes)).id, desired=TaskState.RUNNING)
+    tasks = [task, replace(task, id="u" * 25, slot=2)]
+    rig.control.current = state.with_changes([Put(item, "test") for item in tasks], state.version + 1, 1)
+
+    async def usage(_state: object, selected: list[Task]) -> Any:
+        sampled.extend(item.slot for item in selected)
+        return SimpleNamespace(samples={}, missing={})
+
+    rig.control.usage = usage
+    assert (await rig.call("GET", f"/swarmpy/v1/stats?service={reference}"))[0] == 200
+    assert set(sampled) == ({1, 2} if reference == "web" else {1})
+    assert (await rig.call("GET", "/swarmpy/v1/stats?service=web.3"))[0] == 404
+
+
 async def test_a_silent_session_survives_a_half_close_and_ends_with_its_client(monkeypatch) -> None:
     monkeypatch.setattr(relay, "HANGUP_INTERVAL", 0.001)
     sent: asyncio.Queue[object] = asyncio.Queue()

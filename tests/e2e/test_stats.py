@@ -35,7 +35,7 @@ def test_stats_shows_the_tasks_of_other_nodes(cluster: Cluster) -> None:
     assert [rows["busy.1"][key] for key in ("Node", "CPULimit")] == ["w1", "5%"]
     assert [rows["idle.1"][key] for key in ("Node", "CPULimit", "MemPerc")] == ["w2", "-", "-"]
     assert "busy" not in cluster.swarmpy("stats", "--no-stream", "idle").stdout
-    assert "service nothing not found" in cluster.swarmpy("stats", "nothing", check=False).stderr
+    assert "no service or task nothing found" in cluster.swarmpy("stats", "nothing", check=False).stderr
 
 
 @pytest.mark.full

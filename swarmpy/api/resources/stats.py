@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from swarmpy.api import lookup, render
+from swarmpy.api import render
 from swarmpy.api.context import ApiContext, Route
-from swarmpy.api.errors import HttpError
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.model.errors import NotFound
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.usage import Sample
+from swarmpy.plan import references, task_targets
+from swarmpy.state.snapshot import ClusterState
 
 
 class StatsApi:
@@ -23,19 +26,19 @@ class StatsApi:
         return [("GET", "/swarmpy/v1/stats", self.stats)]
 
     async def stats(self, request: web.Request) -> web.Response:
-        """Sample the running tasks of each ?service=, or of all services."""
-        references = request.query.getall("service", [])
-        if "" in references:
+        """Sample the running tasks of each ?service=, which may also name one task, or of all services."""
+        names = request.query.getall("service", [])
+        if "" in names:
             raise HttpError(400, "parameter service is empty: specify a service, or omit the parameter")
         control = self._context.control()
         state = await control.read_state()
-        selected = {lookup.service(state, reference).id for reference in references}
+        selected = {_select(state, name) for name in names}
         tasks = [
             task
             for service in state.services
-            if not selected or service.id in selected
             for task in state.tasks_of(service.id)
             if task.status.state is TaskState.RUNNING
+            and (not selected or service.id in selected or task.id in selected)
         ]
         tasks.sort(key=lambda task: (task.service_name, task.slot, task.node_id, task.id))
         usage = await control.usage(state, tasks)
@@ -53,6 +56,15 @@ class StatsApi:
                 ],
             }
         )
+
+
+def _select(state: ClusterState, reference: str) -> str:
+    """Return the ID of the service that `reference` names, or else of the task, as exec would find it."""
+    with plain_errors():
+        try:
+            return references.service(state, reference).id
+        except NotFound:
+            return task_targets.resolve(state, reference).id
 
 
 def _render(task: Task, node: Node, sample: Sample, now: str) -> render.Json:

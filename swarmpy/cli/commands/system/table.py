@@ -48,7 +48,7 @@ GROUP = CommandGroup(
             "stats",
             "Display the live resource usage of tasks on all nodes",
             "swarmpy.cli.commands.system.stats:stats",
-            args="[SERVICE...]",
+            args="[SERVICE[.SLOT|.NODE]|TASK...]",
             count=(0, -1),
             completes="service",
             flags=(
