@@ -23,7 +23,7 @@ from swarmpy.cli.parser.definitions import (
     FlagError,
     ParsedArgs,
 )
-from swarmpy.cli.parser.suggestions import suggest
+from swarmpy.cli.parser.suggestions import did_you_mean, suggest
 
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
@@ -114,7 +114,9 @@ def _dispatch_command(argv: list[str], host: str) -> int:
     if name in commands.TOP_LEVEL:
         return _run_command(commands.load_top_level(name), f"swarmpy {name}", rest, host)
     if name not in commands.GROUPS:
-        hint = suggest(name, [*commands.GROUPS, *commands.TOP_LEVEL, "help"])
+        hint = did_you_mean(commands.subcommands_named(name)) or suggest(
+            name, [*commands.GROUPS, *commands.TOP_LEVEL, "help"]
+        )
         raise CommandError(
             f"swarmpy: unknown command: swarmpy {name}{hint}\n\nRun 'swarmpy --help' for more information"
         )

@@ -22,6 +22,12 @@ from tests.cli.conftest import Run
         ("service craete", 1, "create"),
         ("service lst", 1, "list"),
         ("volume mv", 1, "move"),
+        ("restart web", 1, "service restart"),
+        ("logs web", 1, "service logs"),
+        ("scale web=2", 1, "service scale"),
+        ("rebalance", 1, "service rebalance"),
+        ("unlock", 1, "swarm unlock"),
+        ("ls", 1, "service ls' or 'stack ls' or 'node ls"),
         ("svc ls", 1, "service"),
         ("--hots x info", 125, "--host"),
         ("service --hlep", 125, "--help"),
@@ -45,6 +51,11 @@ def test_unlike_word_gets_no_suggestion(swarmpy: Run, line: str) -> None:
     result = swarmpy(*line.split())
     assert result.code != 0
     assert "Did you mean" not in result.err
+
+
+def test_exec_options_after_the_service(swarmpy: Run) -> None:
+    result = swarmpy("exec", "web", "-it", "sh")
+    assert (result.code, "options go before the service" in result.err) == (1, True)
 
 
 @pytest.mark.parametrize("bom", [b"", b"\xef\xbb\xbf"])

@@ -90,3 +90,9 @@ def load_top_level(command_name: str) -> Command:
     if command is None:
         raise AssertionError(f"{TOP_LEVEL[command_name][1]} has no command {command_name!r}")
     return command
+
+
+def subcommands_named(name: str) -> list[str]:
+    """Return "GROUP NAME" for each group that has the command `name`, the most used groups first."""
+    groups = dict.fromkeys(("service", "stack", "node", *GROUPS))
+    return [f"{group} {name}" for group in groups if load_group(group).find(name)]

@@ -24,8 +24,13 @@ def suggest(word: str, known: Iterable[str]) -> str:
         matches = get_close_matches(typed, list(names), 1, MIN_SIMILARITY)
     else:
         matches = longer
-    matches = matches or sorted(name for name in names if _contracts(typed, name))[:MAX_SUGGESTIONS]
-    quoted = " or ".join(f"'{names[match]}'" for match in matches)
+    matches = matches or sorted(name for name in names if _contracts(typed, name))
+    return did_you_mean([names[match] for match in matches])
+
+
+def did_you_mean(names: list[str]) -> str:
+    """Return a paragraph that suggests the first few of `names`, or "" if there are none."""
+    quoted = " or ".join(f"'{name}'" for name in names[:MAX_SUGGESTIONS])
     return f"\n\nDid you mean {quoted}?" if quoted else ""
 
 

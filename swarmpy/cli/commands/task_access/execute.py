@@ -13,6 +13,7 @@ import time
 import tty
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import islice
 
 from swarmpy.cli.client import Client
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, upgrade
@@ -30,6 +31,11 @@ def run(parsed: ParsedArgs) -> int:
     reference, *command = parsed.args
     if command[0] == "--":
         del command[0]
+    elif command[0].startswith("-"):
+        raise CommandError(
+            f"{command[0]} is not a command: options go before the service, "
+            f"as in `{parsed.path} [OPTIONS] {reference} COMMAND`"
+        )
     if not command:
         raise CommandError("no command: name one after the service")
     interactive, terminal = parsed.get_bool("interactive"), parsed.get_bool("tty")
@@ -57,7 +63,9 @@ def run(parsed: ParsedArgs) -> int:
         if interactive:
             threading.Thread(target=_copy_input, args=(sock,), daemon=True).start()
         chunks = _receive(sock)
-        for kind, data in ((STDOUT, chunk) for chunk in chunks) if terminal else split_frames(chunks):
+        for kind, data in (
+            ((STDOUT, chunk) for chunk in chunks) if terminal else _frames(client, path, chunks)
+        ):
             _write(STDOUT if kind == STDOUT else STDERR, data)
     return _exit_code(client, path)
 
@@ -66,6 +74,20 @@ def _receive(sock: socket.socket) -> Iterator[bytes]:
     with suppress(ConnectionResetError):  # the command ended without reading all of its input
         while data := sock.recv(CHUNK_BYTES):
             yield data
+
+
+def _frames(client: Client, path: str, chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield (stream, data). The Engine's report of a command that did not start is moved to stderr.
+
+    The Engine sends it on stdout, as one frame that ends with CRLF. A command's own output can look the same,
+    but only a command that never started is finished without a process ID.
+    """
+    frames = split_frames(chunks)
+    for kind, data in islice(frames, 1):
+        state = client.get(f"{path}/json") if kind == STDOUT and data.endswith(b"\r\n") else {}
+        never_started = state.get("Pid") == 0 and not state.get("Running") and state.get("ExitCode")
+        yield (STDERR, data[:-2] + b"\n") if never_started else (kind, data)
+    yield from frames
 
 
 def _write(descriptor: int, data: bytes) -> None:
