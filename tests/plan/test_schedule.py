@@ -220,6 +220,9 @@ def test_outage_is_followed_by_at_most_one_run(window, last):
     cluster = Scheduled(job(catch_up=window))
     cluster.wait(30 * 86400 + 299)
     assert cluster.states == ["skipped", last]
+    notes = [note for note in explain(cluster.state, "job").notes if "missed" in note]
+    assert notes
+    assert all("or its clock was set forward" in note for note in notes)  # the planner cannot tell which
     assert cluster.service.runs.history[-1].scheduled_at == cluster.now - 300 * SECOND
     assert cluster.service.runs.due == cluster.now + 300 * SECOND
 

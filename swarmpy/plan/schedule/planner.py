@@ -26,6 +26,9 @@ from swarmpy.state.snapshot import ClusterState
 
 MAX_REASON_LENGTH = 200
 
+_WHY_MISSED = "either the cluster had no leader, or its clock was set forward"
+"""Both look the same to the planner: the scheduled time is further in the past than it should be."""
+
 
 def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey, Slot]) -> Plan:
     """Advance a job that has `runs`. The other planners create the tasks of the run in progress."""
@@ -49,11 +52,11 @@ def _handle_due_time(now: int, state: ClusterState, service: Service, schedule: 
     if any(run.scheduled_at == latest for run in runs.runs_of(service).history):
         return service  # the clock was far behind for a while
     if latest != first:
-        reason = f"missed, like any other time before {schedule.format_time(latest)}: there was no leader"
+        reason = f"missed, like any other time before {schedule.format_time(latest)}: {_WHY_MISSED}"
         service = runs.record(service, runs.new_run(service, runs.SKIPPED, first, reason))
     active, queued = runs.find(service, runs.RUNNING), runs.find(service, runs.QUEUED)
     if wall - latest > schedule.catch_up:
-        outcome, reason = runs.SKIPPED, "missed: there was no leader until the catch-up window had passed"
+        outcome, reason = runs.SKIPPED, f"missed by more than the catch-up window: {_WHY_MISSED}"
     elif active is None or schedule.overlap == REPLACE:
         return runs.start(now, state, service, runs.new_run(service, runs.RUNNING, latest))
     elif queued is not None:
