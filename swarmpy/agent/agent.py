@@ -234,7 +234,7 @@ class Agent:
         self._volumes = VolumeStreams(volumes, engine)
         handlers |= self._volumes.handlers() | self._container_handlers()
         if task_access is not None:
-            handlers |= TaskStreams(task_access, engine, cluster_id, node_id).handlers()
+            handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
         self._logs = LogSender(transport, engine, self._worker)
 

@@ -6,7 +6,8 @@ A manager names an operation, never an Engine path, and only containers of this 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
 from socket import socket
 from typing import TypeVar
 
@@ -16,7 +17,15 @@ from swarmpy import tunnel
 from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
-from swarmpy.ports import Body, Channel, Engine, EngineError, EngineUnavailableError, StreamHandler
+from swarmpy.ports import (
+    Body,
+    Channel,
+    Engine,
+    EngineError,
+    EngineUnavailableError,
+    StreamHandler,
+    TaskMounts,
+)
 from swarmpy.ports.task_access import TaskAccess
 
 P = TypeVar("P", ts.RequestParams, ts.ExecParams, ts.ConnectParams)
@@ -39,8 +48,10 @@ _OPERATIONS: dict[ts.Operation, tuple[str, str]] = {
 class TaskStreams:
     """Serves the task streams of one node."""
 
-    def __init__(self, access: TaskAccess, engine: Engine, cluster_id: str, node_id: str) -> None:
-        self._access, self._engine = access, engine
+    def __init__(
+        self, access: TaskAccess, engine: Engine, mounts: TaskMounts, cluster_id: str, node_id: str
+    ) -> None:
+        self._access, self._engine, self._mounts = access, engine, mounts
         self._own_labels = {CLUSTER_LABEL: cluster_id, NODE_LABEL: node_id}
 
     def handlers(self) -> dict[str, StreamHandler]:
@@ -86,9 +97,26 @@ class TaskStreams:
         method, pattern = _OPERATIONS[params.operation]
         path = pattern.format(container=params.target.container, exec_id=params.target.exec_id)
         body = tunnel.receive_chunks(channel) if method in ("POST", "PUT") else None
-        async with self._access.request(method, path, params.query, body) as (reply, chunks):
+        async with (
+            self._placeholders(params),
+            self._access.request(method, path, params.query, body) as (reply, chunks),
+        ):
             await channel.send(msgspec.to_builtins(reply))
             await tunnel.send_chunks(channel, chunks)
+
+    @asynccontextmanager
+    async def _placeholders(self, params: ts.RequestParams) -> AsyncIterator[None]:
+        """Supply the bind sources that were deleted when the task ended: a copy mounts all of them."""
+        with ExitStack() as stack:
+            target = params.target
+            if params.operation.startswith("archive.") and (
+                sources := await self._access.stopped_bind_sources(target.container)
+            ):
+                try:
+                    stack.enter_context(self._mounts.placeholders(target.task, sources))
+                except OSError as error:
+                    raise FailedPrecondition(f"cannot set up the stopped task's mounts: {error}") from None
+            yield
 
     async def _exec(self, channel: Channel, params: ts.ExecParams) -> None:
         with await self._access.start_exec(params.target.exec_id, params.options) as sock:

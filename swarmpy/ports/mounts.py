@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
+from contextlib import AbstractContextManager
 from typing import Protocol
 
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
@@ -21,6 +22,12 @@ class TaskMounts(Protocol):
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Remove the directories of all other tasks. Cheap if there are none; failures are logged."""
+
+    def placeholders(self, task_id: str, sources: Iterable[str]) -> AbstractContextManager[None]:
+        """Put empty files in place of the task's removed files and socket for a block. Raises OSError.
+
+        `sources` are the container's bind sources. Those outside the task's directory are left alone.
+        """
 
     def close(self) -> None:
         """Stop serving the sockets, leaving the directories in place."""

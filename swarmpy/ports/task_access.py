@@ -19,6 +19,9 @@ class TaskAccess(Protocol):
     async def container_of_exec(self, exec_id: str) -> str:
         """Return the ID of the container that an exec instance belongs to."""
 
+    async def stopped_bind_sources(self, container_id: str) -> list[str]:
+        """Return the sources of a container's bind mounts, or nothing while it is running."""
+
     def request(
         self, method: str, path: str, query: Mapping[str, str], body: AsyncIterator[bytes] | None
     ) -> AbstractAsyncContextManager[tuple[Reply, AsyncIterator[bytes]]]:

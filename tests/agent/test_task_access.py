@@ -38,14 +38,14 @@ class Host:
     def request(self, *_: object) -> None:
         raise AdmittedError
 
-    start_exec = connect = request
+    start_exec = connect = stopped_bind_sources = request
 
 
 async def serve(kind: str, *, role: str = "manager", labels: dict[str, str] = OWN, **target: str) -> None:
     host: Any = Host(labels)
     channel: Any = SimpleNamespace(peer=Peer("peer", role, "cluster", "1"))
     params = {"target": {"task": "task", "container": "aa", "exec_id": "e1", **target}, **PARAMS[kind]}
-    await TaskStreams(host, host, "cluster", "node").handlers()[kind](channel, params)
+    await TaskStreams(host, host, host, "cluster", "node").handlers()[kind](channel, params)
 
 
 async def test_a_manager_reaches_the_nodes_own_task(kind: str) -> None:

@@ -87,3 +87,29 @@ async def test_restarts_serve_the_socket_again_without_piling_up_mounts(daemon):
         assert Path("/proc/self/mountinfo").read_text().count(f" {path} ") == 2
     await current.retain(set())
     assert path not in Path("/proc/self/mountinfo").read_text()
+
+
+@pytest.mark.root
+async def test_placeholders_are_empty_and_last_until_the_last_copy_ends(daemon, tmp_path):
+    mounts = daemon()
+    sources = await mounts.prepare("t1", Mounts(FILES.files, api="cluster"))
+    paths = [*sources.files, sources.api]
+    await mounts.retain(set())
+    with mounts.placeholders("t1", [*paths, str(tmp_path / "a user's bind")]):
+        with mounts.placeholders("t1", paths):
+            await mounts.retain(set())
+        assert [Path(path).read_bytes() for path in paths] == [b""] * 3
+    assert os.listdir(Path(sources.api).parents[2]) == os.listdir(tmp_path) == []
+
+
+@pytest.mark.root
+async def test_a_task_that_starts_during_a_copy_gets_its_real_files(daemon):
+    mounts = daemon()
+    paths = (await mounts.prepare("t1", FILES)).files
+    await mounts.retain(set())
+    with mounts.placeholders("t1", paths):
+        await mounts.prepare("t1", FILES)
+    assert Path(paths[0]).read_bytes() == b"one"
+    with mounts.placeholders("t1", paths):
+        await mounts.retain(set())
+    assert not Path(paths[0]).exists()

@@ -305,3 +305,36 @@ def test_losing_the_node_is_an_error(shell: Shell) -> None:
             _, errors = process.communicate(timeout=shell.timeout)
             assert process.returncode == 1
             assert (b"incomplete" if process is copy else b"lost the connection to node w1") in errors
+
+
+@pytest.mark.full
+def test_cp_from_a_stopped_task_that_had_a_secret(shell: Shell, tmp_path: Path) -> None:
+    result = shell.run("swarmpy", "exec", SERVICE, "missing-command")
+    assert (result.returncode in (126, 127), result.stdout) == (True, b"")
+    assert b"missing-command" in result.stderr
+    assert shell.out("swarmpy", "exec", SERVICE, "printf", r"OCI runtime exec failed\r\n").endswith(b"\r\n")
+
+    cluster = shell.cluster
+    shell.out("swarmpy", "secret", "create", "key", "-", stdin=b"hunter2")
+    api = "type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
+    flags = ("--secret", "key", "--mount", api, "--constraint", "node.hostname==w1")
+    cluster.create("ended", *flags, "--restart-condition", "none", command=("sh", "-c", "echo core >/dump"))
+
+    def states() -> list[str]:
+        return cluster.swarmpy("service", "ps", "--format", "{{.CurrentState}}", "ended").stdout.split()
+
+    def has_no_files() -> bool:
+        return task not in cluster.exec_on("w1", "find", "/run/swarmpy-tasks").stdout
+
+    wait_until(lambda: "Complete" in states(), 90, "the task ends")
+    task = cluster.swarmpy("service", "ps", "-q", "--no-trunc", "ended").stdout.strip()
+    wait_until(has_no_files, 30, "its secret is deleted")
+    for cli in CLIS:
+        shell.out(cli, "cp", f"{task}:/dump", tmp_path / cli)
+        assert (tmp_path / cli).read_text() == "core\n"
+    shell.out("swarmpy", "cp", f"{task}:/run/secrets/key", tmp_path)
+    assert (tmp_path / "key").read_bytes() == b""
+    wait_until(has_no_files, 30, "the placeholders are deleted")
+    assert shell.out("swarmpy", "stats", "--no-stream", "--format", "{{.Name}}", f"{SERVICE}.1").split() == [
+        f"{SERVICE}.1".encode()
+    ]

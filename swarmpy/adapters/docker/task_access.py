@@ -37,6 +37,12 @@ class EngineTaskAccess:
         """Return the ID of the container that an exec instance belongs to."""
         return str((await self._client.request("GET", f"/exec/{exec_id}/json"))["ContainerID"])
 
+    async def stopped_bind_sources(self, container_id: str) -> list[str]:
+        """Return the sources of a container's bind mounts, or nothing while it is running."""
+        container = await self._client.request("GET", f"/containers/{container_id}/json")
+        mounts = () if container["State"]["Running"] else container.get("Mounts") or ()
+        return [mount["Source"] for mount in mounts if mount.get("Type") == "bind"]
+
     @asynccontextmanager
     async def request(
         self, method: str, path: str, query: Mapping[str, str], body: AsyncIterator[bytes] | None

@@ -13,8 +13,8 @@ import logging
 import os
 import shutil
 import socket
-from collections.abc import Callable, Set
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Set
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER, LISTENER_NAME, READ_ONLY
@@ -41,6 +41,10 @@ class TmpfsMounts:
         self._accept, self._engine_socket = accept, engine_socket
         self._tasks: set[str] = set()
         self._servers: dict[str, asyncio.AbstractServer] = {}
+        self._copies: list[str] = []
+        """The task ID of each open `placeholders` block."""
+        self._expired: set[str] = set()
+        """The tasks whose directories are kept only for those blocks."""
 
     async def restore(self) -> None:
         """Mount a new socket over each socket left by the previous daemon."""
@@ -64,9 +68,10 @@ class TmpfsMounts:
         needed.
         """
         directory = self._make_directory(task_id)
+        self._expired.discard(task_id)
         paths = [directory / str(number) for number in range(len(mounts.files))]
         for path, file in zip(paths, mounts.files, strict=True):
-            if not path.exists():
+            if not path.exists() or path.stat().st_size == 0:  # an empty file may be a placeholder
                 _write(path, file)
         if not mounts.api:
             return MountSources(tuple(map(str, paths)))
@@ -81,19 +86,44 @@ class TmpfsMounts:
     async def retain(self, task_ids: Set[str]) -> None:
         """Unmount and delete the files of all tasks not in `task_ids`."""
         for task_id in sorted(self._tasks - task_ids):
-            self._tasks.discard(task_id)
-            try:
-                self._remove_sockets(task_id)
-                shutil.rmtree(self._directory / task_id)
-                if not self._tasks:
-                    self._directory.rmdir()
-            except OSError as error:
-                logger.warning("cannot remove a task's secrets: task=%s error=%s", task_id, error)
+            if task_id in self._copies:
+                self._expired.add(task_id)
+            else:
+                self._remove(task_id)
+
+    @contextmanager
+    def placeholders(self, task_id: str, sources: Iterable[str]) -> Iterator[None]:
+        """Create those of `sources` that are missing from the task's directory as empty files."""
+        paths = [path for path in map(Path, sources) if path.parent == self._directory / task_id]
+        self._copies.append(task_id)
+        try:
+            if paths and task_id not in self._tasks:
+                self._make_directory(task_id)
+                self._expired.add(task_id)
+            for path in paths:
+                if not path.exists():
+                    path.touch(0o444)
+            yield
+        finally:
+            self._copies.remove(task_id)
+            if task_id in self._expired and task_id not in self._copies:
+                self._remove(task_id)
 
     def close(self) -> None:
         """Close the listening sockets."""
         while self._servers:
             self._servers.popitem()[1].close()
+
+    def _remove(self, task_id: str) -> None:
+        self._tasks.discard(task_id)
+        self._expired.discard(task_id)
+        try:
+            self._remove_sockets(task_id)
+            shutil.rmtree(self._directory / task_id)
+            if not self._tasks:
+                self._directory.rmdir()
+        except OSError as error:
+            logger.warning("cannot remove a task's secrets: task=%s error=%s", task_id, error)
 
     def _make_directory(self, task_id: str) -> Path:
         self._root.mkdir(mode=0o700, exist_ok=True)

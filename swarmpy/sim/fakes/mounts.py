@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
+from contextlib import AbstractContextManager, nullcontext
 
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 
@@ -25,6 +26,10 @@ class SimMounts:
     async def retain(self, task_ids: Set[str]) -> None:
         """Drop the mounts of tasks not in `task_ids`."""
         self.tasks = {key: one for key, one in self.tasks.items() if key in task_ids}
+
+    def placeholders(self, task_id: str, sources: Iterable[str]) -> AbstractContextManager[None]:
+        """Do nothing: the simulated Engine copies no files."""
+        return nullcontext()
 
     def close(self) -> None:
         """Do nothing: there are no sockets to close."""
