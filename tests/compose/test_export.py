@@ -18,6 +18,7 @@ from swarmpy import compose
 from swarmpy.compose.export import Export, Source, export
 from swarmpy.compose.export.source import file_name
 from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
+from swarmpy.model.images import engine_tag
 from tests.compose.normalise import normalised
 
 Json = dict[str, Any]
@@ -224,7 +225,7 @@ def test_defaults_are_omitted_and_short_forms_used() -> None:
         (service(container={"Mounts": [{"Target": "/a", "VolumeOptions": {"NoCopy": True}}]}), "TaskTemplate.ContainerSpec.Mounts[0].VolumeOptions"),
         (service(container={"Configs": [{"ConfigName": "c", "Runtime": {}}]}), "TaskTemplate.ContainerSpec.Configs[0].ConfigName"),
         (service(container={"Env": ["BARE"]}), "TaskTemplate.ContainerSpec.Env"),
-        (service(container={"Labels": {"io.swarmpy.image": "pushed"}}), "TaskTemplate.ContainerSpec.Image"),
+        (service(container={"Image": f"a@sha256:{'a' * 64}", "Labels": {"io.swarmpy.image": "pushed"}}), "TaskTemplate.ContainerSpec.Image"),
         (service(task={"Resources": {"MemorySwappiness": 0}}), "TaskTemplate.Resources.MemorySwappiness"),
         (service(task={"ContainerSpec": None, "Runtime": "plugin"}), "TaskTemplate.Runtime"),
         (service(task={"Placement": {"Constraints": ["node.id == ida"]}}), "TaskTemplate.Placement.Constraints"),
@@ -328,3 +329,32 @@ def test_depends_on_follows_a_renamed_service() -> None:
     Path("compose.yaml").write_text(json.dumps({"services": services}))
     _, dependent = compose.convert(compose.load([], environ={}), "s").services
     assert dependent["Labels"]["io.swarmpy.depends-on"].partition(":")[0] == "db"
+
+
+def test_a_pushed_image_keeps_its_id() -> None:
+    container = {"Image": f"app:latest@sha256:{'a' * 64}", "Labels": {"io.swarmpy.image": "pushed"}}
+    result = export(Source(services=[service(container=container)]))
+    (spec,) = deployed(result)["standalone"].services
+    loaded = spec["TaskTemplate"]["ContainerSpec"]
+    assert (loaded["Image"], loaded["Labels"].get("io.swarmpy.image")) == (container["Image"], "pushed")
+    tag = engine_tag("a" * 64)
+    for command in (f"save -o image.tar {tag}", f"tag {tag} app:latest", "swarmpy image push app:latest"):
+        assert command in result.notes[-1]
+
+
+@pytest.mark.parametrize(
+    ("cluster", "command"),
+    [
+        ({"Spec": {"Dispatcher": {"HeartbeatPeriod": 30 * 10**9}}}, "swarm update --dispatcher-heartbeat=30s"),
+        ({"Spec": {"CAConfig": {"NodeCertExpiry": 86400 * 10**9}}}, "swarm update --cert-expiry=24h"),
+        ({"Spec": {"Orchestration": {"TaskHistoryRetentionLimit": 0}}}, "swarm update --task-history-limit=0"),
+        ({"Spec": {"EncryptionConfig": {"AutoLockManagers": True}}}, "swarm update --autolock=true"),
+        ({"Spec": {"Labels": {"io.swarmpy.volume-affinity": "none"}}}, "swarm update --volume-affinity=none"),
+        ({"DefaultAddrPool": ["10.8.0.0/16", "10.9.0.0/16"]}, "init --default-addr-pool=10.8.0.0/16 --default-addr-pool=10.9.0.0/16"),
+        ({"SubnetSize": 26}, "init --default-addr-pool-mask-length=26"),
+        ({"DataPathPort": 7789}, "init --data-path-port=7789"),
+    ],
+)  # fmt: skip
+def test_a_cluster_setting_is_reported_with_its_flag(cluster: Json, command: str) -> None:
+    (note,) = export(Source(cluster=cluster)).notes
+    assert note.endswith(f"'swarmpy {command}'")

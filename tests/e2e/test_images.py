@@ -288,3 +288,25 @@ def test_a_build_over_ssh_runs_on_that_manager(
         False,
         True,
     ]
+
+
+@pytest.mark.full
+def test_an_import_keeps_the_image_that_a_rollback_returned_to(images: Cluster, tmp_path: Path) -> None:
+    def running() -> str:
+        spec = json.loads(images.swarmpy("service", "inspect", "app").stdout)[0]["Spec"]
+        return str(spec["TaskTemplate"]["ContainerSpec"]["Image"])
+
+    first = build(images, tmp_path, "1")
+    images.swarmpy("image", "push", APP)
+    images.swarmpy("service", "create", "--detach", "--name", "app", "--replicas", "0", APP)
+    tag, out = f"swarmpy.invalid/pushed:{first[7:]}", tmp_path / "out"
+    build(images, tmp_path, "2")
+    images.swarmpy("image", "push", APP)
+    images.swarmpy("service", "update", "--detach", "--image", APP, "app")
+    images.swarmpy("service", "rollback", "--detach", "app")
+    images.swarmpy("import", "--from", images.socket("m1", "SWARMPY_HOST"), str(out))
+    assert f"docker save -o image.tar {tag}" in (out / "report.txt").read_text()
+    images.swarmpy("service", "rm", "app")
+    deploy = ("stack", "deploy", "--detach", "-c", f"{out}/stacks/standalone.yaml", "standalone")
+    images.swarmpy(*deploy)
+    assert running() == f"{APP}@{first}"

@@ -7,7 +7,7 @@ import re
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from swarmpy.compose.export import networks, scripts
+from swarmpy.compose.export import networks, scripts, settings
 from swarmpy.compose.export.definitions import Definitions
 from swarmpy.compose.export.placement import pin
 from swarmpy.compose.export.service import compose_service
@@ -18,18 +18,6 @@ from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
 _STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_-]{0,99}")
 _PREDEFINED = ("host", "bridge", "none")
 _PINS_HEADER = "# For the first deployment: starts each service on the nodes that have its volumes.\n"
-_CLUSTER_DEFAULTS: dict[tuple[str, ...], object] = {
-    ("DefaultAddrPool",): ["10.0.0.0/8"],
-    ("SubnetSize",): 24,
-    ("DataPathPort",): 4789,
-    ("Spec", "Labels"): {},
-    ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): 5,
-    ("Spec", "Dispatcher", "HeartbeatPeriod"): 5 * 10**9,
-    ("Spec", "CAConfig", "NodeCertExpiry"): 90 * 86400 * 10**9,
-    ("Spec", "CAConfig", "ExternalCAs"): [],
-    ("Spec", "EncryptionConfig", "AutoLockManagers"): False,
-    ("Spec", "TaskDefaults", "LogDriver"): {},
-}
 
 
 @dataclass
@@ -67,11 +55,7 @@ def export(source: Source) -> Export:
 
 
 def _cluster_notes(source: Source) -> list[str]:
-    notes = [
-        f"cluster: {'.'.join(path)}: {value} is not in the files: set it when you create the cluster"
-        for path, default in _CLUSTER_DEFAULTS.items()
-        if (value := dig(source.cluster, *path)) and value != default
-    ]
+    notes = settings.notes(source.cluster)
     for network in (item for item in source.networks if item.get("Ingress")):
         subnets = [subnet for subnet in networks.subnets(network) if ":" not in subnet]
         if subnets != ["10.0.0.0/24"] or networks.options(network):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 
 from swarmpy.compose.export.definitions import Definitions
 from swarmpy.compose.export.fields import Fields
@@ -12,7 +13,7 @@ from swarmpy.compose.export.values import compact, cpus, duration, size
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, NAMESPACE_LABEL, omit_empty
 
 _SECOND = 10**9
-_PUSHED_LABEL = "io.swarmpy.image"
+_PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"
 _NODE_ID = re.compile(r"\s*node\.id\s*([=!]=)\s*(\S+)\s*", re.IGNORECASE)
 
 
@@ -41,7 +42,7 @@ def compose_service(key: str, spec: Json, definitions: Definitions, source: Sour
         healthcheck=_healthcheck(container.child("Healthcheck")),
         **_host_settings(container),
         logging=compact(driver=logging.take("Name"), options=logging.pairs("Options")),
-        labels=container.pairs("Labels", NAMESPACE_LABEL, _PUSHED_LABEL),
+        labels=container.pairs("Labels", NAMESPACE_LABEL),
         deploy=compact(
             **_mode(service.child("Mode"), is_scheduled),
             endpoint_mode=endpoint.take("Mode", "vip"),
@@ -58,9 +59,8 @@ def compose_service(key: str, spec: Json, definitions: Definitions, source: Sour
 
 def _process(container: Fields) -> Json:
     image = container.take("Image") or ""
-    if dig(container.peek("Labels"), _PUSHED_LABEL):
-        image = image.partition("@")[0]
-        container.note("Image", f"{image} is in no registry: run 'swarmpy image push' in the new cluster")
+    if dig(container.peek("Labels"), _PUSHED_LABEL) == "pushed" and "@sha256:" in image:
+        container.note("Image", _pushed_image_note(image))
     return omit_empty(
         image=image,
         entrypoint=container.take("Command"),
@@ -75,6 +75,17 @@ def _process(container: Fields) -> Json:
         stop_signal=container.take("StopSignal"),
         stop_grace_period=duration(container.take("StopGracePeriod", 10 * _SECOND)),
     ) | compact(init=container.take("Init"))
+
+
+def _pushed_image_note(image: str) -> str:
+    """How to copy a pushed image. The file keeps its ID and label, so that no other image is deployed."""
+    name, _, image_id = image.partition("@sha256:")
+    name, tag = shlex.quote(name), shlex.quote(f"{_PUSHED_REPOSITORY}:{image_id}")
+    return (
+        f"{name} is a pushed image, so another cluster refuses the stack until it has that image. On a node "
+        f"that runs the service: 'docker save -o image.tar {tag}'. On a manager of the new cluster: "
+        f"'docker load -i image.tar && docker tag {tag} {name} && swarmpy image push {name}'"
+    )
 
 
 def _environment(container: Fields) -> dict[str, str | None]:
