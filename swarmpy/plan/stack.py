@@ -15,6 +15,7 @@ import msgspec
 from swarmpy.model import commands as c
 from swarmpy.model import dependencies, ids
 from swarmpy.model.errors import AlreadyExists, ClusterError, InvalidArgument, NotFound
+from swarmpy.model.images import LABEL as IMAGE_LABEL
 from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.lifecycle import TaskState
@@ -288,7 +289,8 @@ class _DeploymentDraft:
         if (image_id := pushed_id(container)) and image_id not in self.state.images:
             message = (
                 f"image {container.image} was pruned or pushed to another cluster: deploy with --build, or "
-                "push it with 'swarmpy image push'"
+                "push that image with 'swarmpy image push' (the report.txt of an import has the commands), "
+                f"or remove the label {IMAGE_LABEL} if it is in a registry"
             )
             raise StackError("service", service, NotFound(message))
 
@@ -326,7 +328,8 @@ class _DeploymentDraft:
 def _unchanged_network_warnings(network: Network, desired: NetworkSpec) -> tuple[str, ...]:
     fields = ("driver", "internal", "attachable", "enable_ipv6", "options", "labels")
     changed = [name for name in fields if getattr(network.view, name) != getattr(desired, name)]
-    if [item.subnet for item in network.view.ipam.config] != [item.subnet for item in desired.ipam.config]:
+    old, new = ({item.subnet for item in spec.ipam.config if item.subnet} for spec in (network.view, desired))
+    if not old <= new <= old | {item.subnet for item in network.subnets}:  # it may name an allocated subnet
         changed.append("subnets")
     message = (
         f"an existing network is not changed ({', '.join(changed)}): remove the stack and deploy it again"
