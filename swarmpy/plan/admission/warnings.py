@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.dependencies import dependency_warnings
+from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
@@ -39,6 +40,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 
 CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
+    label_warnings,
     placement_warnings,
     volume_warnings,
     dependency_warnings,

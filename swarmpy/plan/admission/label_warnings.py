@@ -1,0 +1,49 @@
+"""Warnings for labels in swarmpy's namespace that have no effect.
+
+They are not refused, because stored specs may have them and a later version may define them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from difflib import get_close_matches
+
+from swarmpy.model import devices, images
+from swarmpy.model.objects import Service
+from swarmpy.model.service_labels import LABELS, PREFIX
+from swarmpy.plan.agent.tasks import api_socket, readiness
+from swarmpy.plan.network.draining import DRAIN_LABEL
+from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL
+from swarmpy.plan.volumes import affinity
+from swarmpy.state.snapshot import ClusterState
+
+KNOWN = {
+    **{PREFIX + name: "service" for name in LABELS},
+    **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, affinity.LABEL), "service"),
+    **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL), "container"),
+}
+"""Whether each label of a spec belongs on the service or on its container."""
+MAX_WARNINGS = 10
+_HOW_TO_SET = {
+    "service": "--label, or in a stack file under deploy.labels",
+    "container": "--container-label, or in a stack file under labels",
+}
+
+
+def label_warnings(_state: ClusterState, _old: Service | None, new: Service) -> Iterator[str]:
+    """Warn about the labels that are unknown or in the wrong place."""
+    places = {"service": new.view.labels, "container": new.view.task_template.container.labels}
+    for place, labels in places.items():
+        ignored = [key for key in labels if key.lower().startswith(PREFIX) and KNOWN.get(key) != place]
+        for label in sorted(ignored)[:MAX_WARNINGS]:
+            shown = label[:100] if label.isprintable() else repr(label[:100])
+            yield f"the {place} label {shown} has no effect: {_advice(label)}"
+
+
+def _advice(label: str) -> str:
+    if place := KNOWN.get(label):
+        return f"it is a {place} label; set it with {_HOW_TO_SET[place]}"
+    names = [known.removeprefix(PREFIX) for known in KNOWN]
+    for name in get_close_matches(label[len(PREFIX) : 100].lower(), names, n=1):
+        return f"it is unknown; did you mean the {KNOWN[PREFIX + name]} label {PREFIX}{name}?"
+    return "it is unknown; use another prefix for your own labels"
