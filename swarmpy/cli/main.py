@@ -139,6 +139,8 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
     command = group.find(argv[0])
     if command is None:
         hint = suggest(argv[0], [name for item in group.commands for name in (item.name, *item.aliases)])
+        if advice := group.advice.get(argv[0]):
+            hint = f"\n\n{advice}"
         raise CommandError(
             f"swarmpy: unknown command: {path} {argv[0]}{hint}\n\n"
             f"Usage:  {path}\n\nRun '{path} --help' for more information"

@@ -34,7 +34,7 @@ class Failing:
     exact: bool
     """False if earlier failures may have been trimmed from the task history."""
     looping: bool
-    """Whether one slot has failed more than once in a row."""
+    """Whether one slot has failed more than once in a row, and is still being restarted."""
     log_task: str
     """ID of the task that failed last, or "" if it had no container."""
 
@@ -74,7 +74,7 @@ def find_failing(now: int, state: ClusterState, service: Service, slots: Iterabl
             trimmed = bool(newest.not_before) and not newest.job and newest.replaces not in state.tasks
         if (streak or trimmed) and not _has_recovered(now, newest, streak):
             failed += streak
-            exact, looping = exact and not trimmed, looping or len(streak) > 1
+            exact, looping = exact and not trimmed, looping or (len(streak) > 1 and bool(slot.live))
     if not failed:
         cause = "the task history is too short to show why"
         return None if exact else Failing(f"restarted recently; {cause}", cause, 0, False, False, "")

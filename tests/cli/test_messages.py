@@ -88,3 +88,11 @@ def test_init_names_the_advertise_flag_once(
     monkeypatch.setattr(Client, "call", refuse)
     result = swarmpy("init")
     assert (result.code, result.err.count("--advertise-addr")) == (1, 1)
+
+
+@pytest.mark.parametrize("word", ["rm", "remove", "rmi", "delete"])
+def test_image_rm_points_to_untag_and_prune(swarmpy: Run, word: str) -> None:
+    result = swarmpy("image", word, "app")
+    assert result.code == 1
+    assert "'swarmpy image untag IMAGE'" in result.err
+    assert "'swarmpy image prune'" in result.err

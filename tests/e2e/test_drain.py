@@ -30,7 +30,7 @@ def test_drain_fails_no_request_and_names_the_task_that_has_nowhere_to_go(cluste
     assert not cluster.container_ids("web", "w1") + cluster.container_ids("pinned", "w1")
     assert [task["Node"] for task in cluster.tasks("web")] == ["w2", "w2"]
     assert "web.2: waiting for its turn" in result.stdout
-    assert "service pinned: no other node can take 1 of its 1 tasks" in result.stderr
+    assert "service pinned: no other node can take its task" in result.stderr
     assert "task pinned.1 stopped; its replacement has nowhere to go" in result.stderr
     assert "web" not in result.stderr
 

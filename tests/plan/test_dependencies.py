@@ -134,6 +134,7 @@ def test_failed_job_blocks_until_it_runs_again(held):
     held.finish("job", TaskState.FAILED, "task: non-zero exit (3)")
     assert held.hold("app").state == "blocked"
     assert "exit code 3" in held.hold("app").reason
+    assert held.hold("app").reason.endswith("; fix the cause, then update job")
     held.deploy("job", image="app:3", **JOB)
     held.finish("job")
     assert held.hold("app") is None

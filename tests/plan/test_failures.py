@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from swarmpy.model.commands import CreateService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.explain import explain
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.orchestrator.test_jobs import submit
 
 EXIT_3 = "task: non-zero exit (3)"
 
@@ -97,3 +99,14 @@ def test_failure_of_a_task_that_outlived_a_placement_change_counts():
     stage.update(key, spec("c", template={"Placement": {"Constraints": ["node.hostname==a"]}}))
     crash(stage, key, 1)
     assert summary(stage).endswith("failed 1 time, last exit code 3")
+
+
+@pytest.mark.parametrize("mode", [{"Replicated": {"Replicas": 1}}, {"ReplicatedJob": {}}])
+def test_there_is_no_crash_loop_once_the_restarts_have_ended(mode):
+    stage, key = PlanHarness(make_node("a", feature_level=1)), "c"
+    policy = {"RestartPolicy": {"Condition": "on-failure", "MaxAttempts": 2}}
+    submit(stage, CreateService(id=key, spec=spec("c", template=policy, Mode=mode)))
+    crash(stage, key, 2)
+    assert "crash loop" in summary(stage)
+    crash(stage, key, 1)
+    assert summary(stage).endswith(" running; failed 3 times, last exit code 3")

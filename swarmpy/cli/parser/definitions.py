@@ -118,11 +118,18 @@ class Command:
 
 
 class CommandGroup:
-    """A group of subcommands."""
+    """A group of subcommands. `advice` says what to use instead of commands that users expect it to have."""
 
-    __slots__ = ("commands", "help", "name")
+    __slots__ = ("advice", "commands", "help", "name")
 
-    def __init__(self, name: str, help: str, commands: tuple[Command, ...]) -> None:  # noqa: A002  same as argparse
+    def __init__(
+        self,
+        name: str,
+        help: str,  # noqa: A002  same as argparse
+        commands: tuple[Command, ...],
+        advice: dict[str, str] | None = None,
+    ) -> None:
+        self.advice = advice or {}
         self.name = name
         self.help = help
         self.commands = commands

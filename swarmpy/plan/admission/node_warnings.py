@@ -51,9 +51,12 @@ def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
             state, sample, len(tasks), nodes, lambda task: task.desired > TaskState.RUNNING
         )
         if room.count < len(tasks):
+            left = len(tasks) - room.count
+            which = "its task" if len(tasks) == 1 else f"its {len(tasks)} tasks"
+            which = f"{left} of {which}" if room.count else which
             yield (
-                f"service {service.name}: no other node can take {len(tasks) - room.count} of its "
-                f"{len(tasks)} tasks on node {new.hostname} ({room.reason}); they will stop, and stay "
+                f"service {service.name}: no other node can take {which} on node {new.hostname} "
+                f"({room.reason}); {'it' if left == 1 else 'they'} will stop, and stay "
                 f"pending until a node fits: see 'swarmpy explain {service.name}'"
             )
 

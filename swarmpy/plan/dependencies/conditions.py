@@ -96,13 +96,18 @@ def summarize(found: list[Wait]) -> Wait:
 def _obstacle(service: Service, other: Service, condition: str) -> str:
     """Return what rules the condition out, whatever the tasks of `other` do, or ""."""
     if service.held is not None and other.rolled_back_at >= service.held.since:
-        return f"it was rolled back; update it again, or update {service.name} to accept it as it is"
+        remedy = f"update {other.name} again, or update {service.name} to accept the old version"
+        return f"it was rolled back; {remedy}"
     return mismatch(other.requested.view, condition) or (_pause(other) if condition == HEALTHY else "")
 
 
 def _pause(service: Service) -> str:
     status = service.requested.update
-    return f"{status.message}; update it again" if status and status.state in PAUSED_STATES else ""
+    return f"{status.message}; {_remedy(service)}" if status and status.state in PAUSED_STATES else ""
+
+
+def _remedy(dependency: Service) -> str:
+    return f"fix the cause, then update {dependency.name}"
 
 
 def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, int]:
@@ -143,7 +148,9 @@ def _diagnose_tasks(now: int, state: ClusterState, service: Service, condition: 
     exited = condition == HEALTHY and progress.count_finished_slots(state, service)
     if exited or progress.has_exhausted_restarts(state, service):
         cause = failing.summary if failing else "a task ended"
-        return Wait("blocked", f"{cause}, and its restart policy allows no further attempt; update it again")
+        return Wait(
+            "blocked", f"{cause}, and its restart policy allows no further attempt; {_remedy(service)}"
+        )
     text = f"{count}/{total} {condition}"
     if failing is not None:
         return Wait("stalled" if failing.looping else "waiting", f"{text}, {failing.summary}")

@@ -1,8 +1,12 @@
 """Completion and failure detection for stack rollouts."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from swarmpy.cli.commands.stack import deploy, progress
 from swarmpy.cli.commands.stack.progress import RolloutProgress
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.parser.structured_values import parse_file_reference
 
 STARTING = {
@@ -76,3 +80,26 @@ def test_secret_flag():
     for text in ("", "target=x", "src=a,mode=9", "src=a,owner=1", "a,b"):
         with pytest.raises(ValueError, match=r"required|invalid"):
             parse_file_reference(text)
+
+
+@pytest.mark.parametrize(
+    ("status", "hint"),
+    [({"pending": "no suitable node"}, "see 'swarmpy explain a'"), ({"gave_up": True}, "'service logs a'")],
+)
+def test_a_failed_rollout_points_to_where_the_cause_is(monkeypatch, status, hint):
+    monkeypatch.setattr(progress, "PENDING_TIMEOUT", 0)
+    reply = {"services": [STARTING | {"id": "1", "name": "a"} | status]}
+    with pytest.raises(CommandError, match=f"{hint}$"):
+        progress.wait_for_services(SimpleNamespace(call=lambda *_: reply), ["1"], quiet=True)
+
+
+@pytest.mark.parametrize(
+    ("warning", "text"),
+    [
+        ("service a: no node can run it", "service a: no node can run it"),
+        ("service a waits", "service a waits"),
+        ("service ab is missing", "service a: service ab is missing"),
+    ],
+)
+def test_a_warning_names_its_service_once(warning, text):
+    assert deploy._with_subject({"kind": "service", "name": "a"}, warning) == text

@@ -216,7 +216,7 @@ def test_node_update_warns_about_tasks_with_nowhere_to_go(constraint, change, wa
     node = stage.state.nodes["node-m1"]
     command = UpdateNode(node=node.id, version=node.version, spec=json.dumps(json.loads(node.spec) | change))
     warnings = admission.update(stage.now, stage.state, command, {})[1].warnings
-    assert ["no other node can take 2 of its 2 tasks" in text for text in warnings] == [True] * warns
+    assert ["no other node can take its 2 tasks" in text for text in warnings] == [True] * warns
 
 
 def test_progress_says_what_a_replacement_waits_for():

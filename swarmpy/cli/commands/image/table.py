@@ -43,4 +43,9 @@ GROUP = CommandGroup(
             count=(1, -1),
         ),
     ),
+    advice=dict.fromkeys(
+        ("rm", "remove", "rmi", "delete"),
+        "Use 'swarmpy image untag IMAGE' to remove a name, and 'swarmpy image prune' to remove all "
+        "unused images.",
+    ),
 )

@@ -82,10 +82,7 @@ def deploy(parsed: ParsedArgs) -> int:
     steps = _send_deploy(client, name, stack, auth, parsed)
     for step in steps:
         for warning in step["warnings"]:
-            warn(
-                f"Warning: {_location_prefix(stack, step)}{step['kind']} {step['name']}: "
-                f"{escape_control(warning)}"
-            )
+            warn(f"Warning: {_location_prefix(stack, step)}{escape_control(_with_subject(step, warning))}")
     for orphan in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
         warn(f"Warning: service {orphan} is no longer in the file and keeps running: --prune removes it")
     _warn_of_paused_updates(existing, steps)
@@ -185,6 +182,12 @@ def _send_deploy(
 def _location_prefix(stack: compose.Stack, item: Step) -> str:
     location = stack.locations.get(f"{item['kind']}/{item['name']}")
     return f"{location}: " if location else ""
+
+
+def _with_subject(step: Step, warning: str) -> str:
+    """Begin a warning with the step's object, unless it does already."""
+    subject = f"{step['kind']} {step['name']}"
+    return warning if warning.startswith((f"{subject}:", f"{subject} ")) else f"{subject}: {warning}"
 
 
 def _container_spec(spec: Spec) -> Spec:

@@ -130,7 +130,8 @@ def wait_for_services(
                     hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
                         status["name"]
                     )
-                    hint = f"see 'swarmpy explain {status['name']}'" if status.get("held") else hint
+                    if status.get("held") or status["pending"]:  # tasks that have not started have no logs
+                        hint = f"see 'swarmpy explain {status['name']}'"
                     failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
             removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
