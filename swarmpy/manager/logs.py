@@ -40,8 +40,8 @@ MAX_BATCH_FRAMES = 4096
 """Frames read from one message. Agents send far fewer, and more would block the event loop."""
 SUBSCRIBE_TIMEOUT = 10.0
 """Seconds allowed for the leader to forward a subscription, and again for the agents to connect back."""
-RECONNECT_WAIT = 1.5
-"""Seconds allowed for a node to reopen a session that a CA rotation has closed."""
+RESEND_ATTEMPTS, RESEND_INTERVAL = 3, 1.0
+"""During a CA rotation, how often and after how many seconds a node that has not connected is asked again."""
 RETRY_INTERVAL = 0.2
 """Seconds between attempts to forward a subscription to the leader."""
 
@@ -135,12 +135,13 @@ class LogBroker:
             },
         }
         cluster = self._store.state.cluster
-        rotation = cluster.root_rotation if cluster else None
         missing = await self._forward_to_leader(body)
-        if missing and rotation is not None and rotation.phase == "retire":  # every node reconnects once
-            await asyncio.sleep(RECONNECT_WAIT)
-            nodes = {node: list(ids) for node, ids in subscription.nodes.items() if node in missing}
-            missing = await self._forward_to_leader({**body, "nodes": nodes})
+        # A CA rotation closes every session once, and a subscription that was sent just before is lost.
+        for _ in range(RESEND_ATTEMPTS if cluster and cluster.root_rotation else 0):
+            await asyncio.sleep(RESEND_INTERVAL)
+            if waiting := sorted(subscription.nodes.keys() - subscription.connected):
+                nodes = {node: list(subscription.nodes[node]) for node in waiting}
+                missing = await self._forward_to_leader({**body, "nodes": nodes})
         unreachable = set(subscription.nodes) if missing is None else missing
         for node in sorted(unreachable - subscription.connected):
             await self._mark_unavailable(subscription, node)

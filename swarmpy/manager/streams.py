@@ -28,6 +28,8 @@ OPEN_TIMEOUT = 10.0
 """Seconds for the request to reach the agent and for the agent to connect back. It covers an election."""
 RETRY_INTERVAL = 0.2
 """Seconds between attempts to forward a request."""
+RESEND_INTERVAL = 1.0
+"""Seconds after which a forwarded request is sent again. It is lost if its session closes meanwhile."""
 
 
 @dataclass(slots=True)
@@ -102,13 +104,14 @@ class StreamBroker:
             request.finished.set()
 
     async def _forward(self, request: _Request, message: m.StreamRequest) -> None:
-        """Retry until the leader has sent the request to the agent, which ignores duplicates."""
+        """Send the request through the leader until the agent connects. The agent ignores duplicates."""
         body = {"node": request.node_id, "request": m.to_body(message)}
         while not request.channel.done():
             try:
                 if (await self._call_leader("stream.request", body)).get("sent"):
                     request.problem = f"it did not connect to this manager at {message.address}"
-                    return
+                    await asyncio.wait([request.channel], timeout=RESEND_INTERVAL)
+                    continue
                 request.problem = "it has no session with the leader"
             except RemoteError as error:
                 if error.code == "Unimplemented":

@@ -13,6 +13,7 @@ import pytest
 
 from swarmpy.api.resources.ca import new_rotation
 from swarmpy.model.commands import UpdateCluster
+from swarmpy.model.errors import Unimplemented
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
@@ -20,7 +21,7 @@ from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.identity import NodeIdentity, is_trusted
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan import ca_rotation
-from swarmpy.ports import JoinRequest
+from swarmpy.ports import JoinRequest, LogQuery
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.faults.base import take_down
 from swarmpy.state.snapshot import ClusterState
@@ -192,6 +193,44 @@ def test_node_with_a_full_disk_holds_the_rotation_back() -> None:
         assert context.phase == "trust"
         assert "cannot save" in context.view("w1").error
         storage.capacity = capacity
+        await context.assert_finishes(new)
+
+    context.run(scenario)
+
+
+@pytest.mark.parametrize("seed", [5, 6])
+def test_logs_and_streams_reach_nodes_whose_sessions_are_reopening(seed: int) -> None:
+    """The request can find no session or be lost with one, and a follower may not know the phase yet."""
+    context = Harness(seed)
+
+    async def request(name: str, delay: float) -> list[str]:
+        await asyncio.sleep(delay)
+        control, state = context.control(name), context.state
+        tasks = tuple(task.id for task in state.tasks)
+        problems = [frame.problem async for batch in control.logs(tasks, LogQuery()) for frame in batch]
+        return [problem for problem in problems if problem]
+
+    async def stream(name: str, delay: float) -> list[str]:
+        await asyncio.sleep(delay)
+        worker = next(node for node in context.state.nodes if node.hostname == "w1")
+        with pytest.raises(Unimplemented, match="does not support unknown"):
+            async with context.control(name).open_stream(worker, "unknown", {}) as opened:
+                await opened.recv()
+        return []
+
+    async def scenario() -> None:
+        await context.serve(5)
+        await asyncio.sleep(10)
+        follower = next(name for name in ("m2", "m3") if name != context.leader())
+        new = await context.rotate()
+        await context.reach("issue")
+        process = context.box(follower).process
+        requests = [
+            context.stage.loop.spawn(process, work(follower, step * 0.002))
+            for step in range(25)
+            for work in (request, stream)
+        ]
+        assert not any(await asyncio.gather(*requests))
         await context.assert_finishes(new)
 
     context.run(scenario)

@@ -32,17 +32,20 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
-from swarmpy.sim.fakes.channel import fail_future
+from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy
+from swarmpy.sim.runtime.network import ChannelEnd
 
 LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
 
 MACHINE_ADDRESS_PREFIX = "192.168."
 """Prefix of all primary machine addresses. Secondary interfaces are on another network."""
+STREAM_DRAIN_SECONDS = 10.0
+"""How long streams outlive the root CA that authenticated them, as in the real transport."""
 
 
 class IdentityTransport(SimTransport):
@@ -59,12 +62,18 @@ class IdentityTransport(SimTransport):
         return is_trusted(_der(self._identity.current), bundle)
 
     async def close_untrusted(self) -> None:
-        """Abort the channels whose peer's root CA is no longer trusted."""
-        for number in sorted(self.net.channels):
-            end = self.net.channels.get(number)
-            der = self._peer_certificates.get(end.peer.serial) if end and end.transport is self else None
-            if end is not None and der is not None and not self._identity.trusts(der):
-                end.abort("the root CA was rotated")
+        """Abort the channels whose peer's root CA is no longer trusted. Streams get time to finish."""
+        deadline = self.net.loop.time() + STREAM_DRAIN_SECONDS
+        while untrusted := [end for _, end in sorted(self.net.channels.items()) if self._is_untrusted(end)]:
+            for end in untrusted:
+                reopens = isinstance(end, SimChannel) and end.method in ("session", "raft")
+                if reopens or self.net.loop.time() >= deadline:
+                    end.abort("the root CA was rotated")
+            await asyncio.sleep(0.1)
+
+    def _is_untrusted(self, end: ChannelEnd) -> bool:
+        der = self._peer_certificates.get(end.peer.serial) if end.transport is self else None
+        return der is not None and not self._identity.trusts(der)
 
     def _find_server(self, address: str, future: asyncio.Future[Any]) -> SimTransport | None:
         server = super()._find_server(address, future)
