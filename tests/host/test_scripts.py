@@ -121,7 +121,7 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
         assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
 
     source = tmp_path / "source"
-    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "docs"))
+    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.egg-info"))
     run(sys.executable, "-m", "venv", "venv")
     pip = (tmp_path / "venv/bin/python", "-m", "pip")
     run(*pip, "wheel", "--no-deps", source)
