@@ -46,6 +46,9 @@ def api_load(cluster: Cluster) -> Iterator[None]:
             rounds += 1
         return rounds
 
+    # The first config is recorded in the cluster object, which would put a rotation's update out of sequence.
+    cluster.swarmpy("config", "create", "first", __file__)
+    cluster.swarmpy("config", "rm", "first")
     with ThreadPoolExecutor() as pool:
         workers = [pool.submit(work, node) for node in cluster.managers]
         try:
@@ -98,7 +101,12 @@ def test_rotation_to_a_supplied_root_waits_for_an_offline_node(cluster: Cluster,
     with traffic(cluster, target, rate=20) as load, api_load(cluster), ThreadPoolExecutor() as pool:
         command = ("swarm", "ca", "--rotate", "--cert-expiry", "48h", *files)
         rotating = pool.submit(cluster.swarmpy, *command, seconds=150)
-        wait_until(lambda: ": 4/5" in cluster.swarmpy("swarm", "ca").stderr, 60, "only w2 is waited for")
+        wait_until(
+            lambda: rotating.done() or ": 4/5" in cluster.swarmpy("swarm", "ca").stderr,
+            60,
+            "only w2 is waited for",
+        )
+        assert not rotating.done(), rotating.result()
         assert (
             f"start it, or remove it with 'swarmpy node rm {offline}'"
             in cluster.swarmpy("swarm", "ca").stderr
