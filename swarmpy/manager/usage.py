@@ -8,11 +8,11 @@ from contextlib import AbstractAsyncContextManager
 
 import msgspec
 
-from swarmpy.model.errors import ClusterError
+from swarmpy.fan_out import ask_nodes
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs.base import SECOND
 from swarmpy.model.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
-from swarmpy.ports import Body, RemoteError, Stream
+from swarmpy.ports import Body, Stream
 from swarmpy.state.snapshot import ClusterState
 
 CONNECT_TIMEOUT = 2.0
@@ -21,8 +21,6 @@ REPLY_TIMEOUT = 4.0
 """Seconds for each reply. The agent gives its Engine less, so that it can name the cause."""
 MIN_PERIOD, MAX_PERIOD = 0.5, 30.0
 """The range of seconds over which a CPU rate is measured. CPU limits throttle in periods of 0.1 s."""
-MAX_ERROR_LENGTH = 500
-"""Characters of a node's error message that are kept."""
 
 OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 
@@ -42,27 +40,9 @@ class UsageCollector:
         """Ask the nodes of `tasks` concurrently, and return what arrives in time."""
         oldest = asyncio.get_running_loop().time() - MAX_PERIOD
         self._previous = {key: entry for key, entry in self._previous.items() if entry[0] > oldest}
-        by_node: dict[str, list[str]] = {}
-        for task in tasks:
-            by_node.setdefault(task.node_id, []).append(task.id)
-        usage = Usage({}, {})
-
-        async def ask(node: Node) -> None:
-            try:
-                problem = await self._sample_node(node, tuple(by_node[node.id]), usage.samples)
-            except ClusterError as error:
-                problem = error.message
-            except RemoteError as error:
-                problem = f"node {node.hostname}: {error.message}"
-            except TimeoutError:
-                problem = f"node {node.hostname} did not answer in time"
-            except msgspec.ValidationError as error:
-                problem = f"node {node.hostname} sent malformed usage data: {error}"
-            if problem:
-                usage.missing[node.id] = problem[:MAX_ERROR_LENGTH]
-
-        await asyncio.gather(*(ask(node) for key in by_node if (node := state.nodes.get(key))))
-        return usage
+        samples: dict[str, Sample] = {}
+        missing = await ask_nodes(state, tasks, lambda node, ids: self._sample_node(node, ids, samples))
+        return Usage(samples, missing)
 
     async def _sample_node(self, node: Node, tasks: tuple[str, ...], samples: dict[str, Sample]) -> str:
         """Add the samples of one node's tasks, and return the problem that it reports, if any."""

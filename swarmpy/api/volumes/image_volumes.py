@@ -7,41 +7,23 @@ from collections.abc import Iterable
 
 import msgspec
 
-from swarmpy.model.errors import ClusterError
+from swarmpy.fan_out import ask_nodes
 from swarmpy.model.image_volumes import LIST, ImageVolumes, Reply, Request
 from swarmpy.model.objects import Node, Task
-from swarmpy.ports import ControlPlane, RemoteError
+from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
 
 TIMEOUT = 15.0
 """Seconds for a node to open the stream and inspect the containers."""
 MAX_PATHS, MAX_TEXT_LENGTH = 8, 500
-"""What is kept of a node's reply: paths per task, and characters per path or error message."""
+"""What is kept of a node's reply: paths per task, and characters per path."""
 
 
 async def collect(control: ControlPlane, state: ClusterState, tasks: Iterable[Task]) -> ImageVolumes:
     """Send one request to each node of `tasks`, concurrently, and return what arrives in time."""
-    by_node: dict[str, list[str]] = {}
-    for task in tasks:
-        by_node.setdefault(task.node_id, []).append(task.id)
-    found = ImageVolumes({}, {})
-
-    async def ask(node: Node) -> None:
-        try:
-            problem = await _ask(control, node, tuple(by_node[node.id]), found.paths)
-        except ClusterError as error:
-            problem = error.message
-        except RemoteError as error:
-            problem = f"node {node.hostname}: {error.message}"
-        except TimeoutError:
-            problem = f"node {node.hostname} did not answer in time"
-        except msgspec.ValidationError as error:
-            problem = f"node {node.hostname} sent a malformed reply: {error}"
-        if problem:
-            found.missing[node.id] = problem[:MAX_TEXT_LENGTH]
-
-    await asyncio.gather(*(ask(state.nodes[key]) for key in by_node))
-    return found
+    paths: dict[str, tuple[str, ...]] = {}
+    missing = await ask_nodes(state, tasks, lambda node, ids: _ask(control, node, ids, paths))
+    return ImageVolumes(paths, missing)
 
 
 async def _ask(

@@ -1,0 +1,44 @@
+"""Concurrent requests to the nodes of some tasks, where one node's failure does not fail the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+
+import msgspec
+
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.objects import Node, Task
+from swarmpy.ports import RemoteError
+from swarmpy.state.snapshot import ClusterState
+
+MAX_ERROR_LENGTH = 500
+"""Characters of a node's error message that are kept."""
+
+Ask = Callable[[Node, tuple[str, ...]], Awaitable[str]]
+"""Asks a node about its tasks, given by ID, and returns the problem that it reports, or ""."""
+
+
+async def ask_nodes(state: ClusterState, tasks: Iterable[Task], ask: Ask) -> dict[str, str]:
+    """Call `ask` once for each node of `tasks`, and return the problems by node ID."""
+    by_node: dict[str, list[str]] = {}
+    for task in tasks:
+        by_node.setdefault(task.node_id, []).append(task.id)
+    problems: dict[str, str] = {}
+
+    async def ask_one(node: Node) -> None:
+        try:
+            problem = await ask(node, tuple(by_node[node.id]))
+        except ClusterError as error:
+            problem = error.message
+        except RemoteError as error:
+            problem = f"node {node.hostname}: {error.message}"
+        except TimeoutError:
+            problem = f"node {node.hostname} did not answer in time"
+        except msgspec.ValidationError as error:
+            problem = f"node {node.hostname} sent a malformed reply: {error}"
+        if problem:
+            problems[node.id] = problem[:MAX_ERROR_LENGTH]
+
+    await asyncio.gather(*(ask_one(node) for key in by_node if (node := state.nodes.get(key))))
+    return problems
