@@ -55,7 +55,7 @@ from swarmpy.api.metrics.endpoint import MetricsListener
 from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
-from swarmpy.model.devices import MAX_ENTRIES, parse_pattern
+from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node

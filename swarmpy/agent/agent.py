@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy import image_transfer
 from swarmpy.agent import journal
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
@@ -36,8 +35,8 @@ from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
-from swarmpy.model.host_usage import HostUsage
-from swarmpy.model.network_tables import encrypted_port
+from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeContext
@@ -59,6 +58,7 @@ from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.task_access import TaskAccess
+from swarmpy.streams import image_transfer
 
 logger = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.model.devices import NOTHING, Request, matches
+from swarmpy.model.labels.devices import NOTHING, Request, matches
 from swarmpy.model.objects import DeviceAccess
 from swarmpy.plan.devices import host_config
 from swarmpy.ports import EngineError

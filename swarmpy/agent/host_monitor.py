@@ -7,9 +7,9 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Iterator
 
 from swarmpy.agent.poll_interval import Throttle
-from swarmpy.model.host_usage import HostAddress, HostPort, HostRoute, HostUsage
-from swarmpy.plan import host_usage
+from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.network import host_usage
 from swarmpy.ports import ContainerPorts, Engine, EngineError, HostSocket, NetworkError, Sockets
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""The stream handler that reports the volumes that tasks got from their images (model/image_volumes.py)."""
+"""The stream handler for the volumes that tasks got from their images (model/streams/image_volumes.py)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from swarmpy.model.image_volumes import LIST, Reply, Request
+from swarmpy.model.streams.image_volumes import LIST, Reply, Request
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import Body, Channel, Engine, EngineError, StreamHandler
 

@@ -6,10 +6,10 @@ import logging
 
 import msgspec
 
-from swarmpy import image_transfer as transfer
 from swarmpy.model.objects import Image
 from swarmpy.ports import Body, Channel, EngineError, StreamHandler
 from swarmpy.ports.images import ImagePorts
+from swarmpy.streams import image_transfer as transfer
 
 logger = logging.getLogger(__name__)
 

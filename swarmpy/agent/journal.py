@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import codec
 from swarmpy.model.messages import AssignedTask, ManagerPeer
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.ports import Disk

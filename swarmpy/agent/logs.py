@@ -12,10 +12,9 @@ from contextlib import suppress
 from dataclasses import replace
 
 from swarmpy.agent.tasks.worker import Worker
-from swarmpy.log_merge import LogMerge, Source, sort_key
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import LogsSubscribe
-from swarmpy.model.timestamps import parse_timestamp
+from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import (
     Body,
@@ -29,6 +28,7 @@ from swarmpy.ports import (
     RpcTransport,
     TransportError,
 )
+from swarmpy.streams.log_merge import LogMerge, Source, sort_key
 
 logger = logging.getLogger(__name__)
 

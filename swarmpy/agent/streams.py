@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from swarmpy import __version__
-from swarmpy.model import task_streams
 from swarmpy.model.errors import ClusterError, Internal, Unavailable, Unimplemented
 from swarmpy.model.messages import StreamRequest
+from swarmpy.model.streams import task_access as task_streams
 from swarmpy.ports import Channel, RemoteError, RpcTransport, StreamHandler, TransportError
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""Stream handlers for exec, file copies and port forwarding in this node's tasks (model/task_streams.py).
+"""Stream handlers for exec, file copies and port forwarding in tasks (model/streams/task_access.py).
 
 A manager names an operation, never an Engine path, and only containers of this node's tasks are served.
 """
@@ -13,9 +13,8 @@ from typing import TypeVar
 
 import msgspec
 
-from swarmpy import tunnel
-from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarmpy.model.streams import task_access as ts
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
 from swarmpy.ports import (
     Body,
@@ -27,6 +26,7 @@ from swarmpy.ports import (
     TaskMounts,
 )
 from swarmpy.ports.task_access import TaskAccess
+from swarmpy.streams import tunnel
 
 P = TypeVar("P", ts.RequestParams, ts.ExecParams, ts.ConnectParams)
 

@@ -1,4 +1,4 @@
-"""The stream handler that reads the usage counters of this node's tasks (model/usage.py)."""
+"""The stream handler that reads the usage counters of this node's tasks (model/streams/usage.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from swarmpy.model.usage import READ, Counters, UsageReply, UsageRequest
+from swarmpy.model.streams.usage import READ, Counters, UsageReply, UsageRequest
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.ports import Body, Channel, Engine, EngineError, StreamHandler
 

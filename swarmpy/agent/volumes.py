@@ -1,4 +1,4 @@
-"""Stream handlers that list, remove, export and import this node's volumes (model/volume_streams.py)."""
+"""Stream handlers that list, remove, export and import this node's volumes (model/streams/volumes.py)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from contextlib import aclosing, suppress
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model import volume_streams as vs
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import (
     Body,
     Channel,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.api.errors import plain_errors
-from swarmpy.plan import references
+from swarmpy.plan.lookup import references
 
 find = plain_errors()(references.find)
 service = plain_errors()(references.service)

@@ -22,12 +22,12 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, DeviceAccess, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
-from swarmpy.plan.ca_rotation import has_completed
+from swarmpy.plan.cluster.ca_rotation import has_completed
+from swarmpy.plan.cron import runs
+from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.devices import usable_devices
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
-from swarmpy.plan.schedule import runs
-from swarmpy.plan.schedule.notes import status_line
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
 

@@ -9,9 +9,9 @@ from typing import Any
 from msgspec import structs
 
 from swarmpy.api.render import Json, timestamp
-from swarmpy.model import addressing
-from swarmpy.model.diagnostics import NetworkSyncStatus
-from swarmpy.model.network_tables import digest
+from swarmpy.model.network import addressing
+from swarmpy.model.network.diagnostics import NetworkSyncStatus
+from swarmpy.model.network.tables import digest
 from swarmpy.model.objects import Attachment, Network, Subnet
 from swarmpy.model.specs import VNI_OPTION, IPAMConfig
 from swarmpy.plan.allocator import addresses, pools

@@ -12,14 +12,14 @@ from swarmpy.api.render import Json
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
+from swarmpy.plan.cron import runs
+from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.failures import find_failing, is_failure
+from swarmpy.plan.diagnostics.failures import find_failing, is_failure
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
-from swarmpy.plan.schedule import runs
-from swarmpy.plan.schedule.notes import status_line
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState

@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.format.human import familiar_image, has_tag
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 
 _IMAGE_REFERENCE = re.compile(
     r"(?:(?:[a-zA-Z0-9.-]+|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?"

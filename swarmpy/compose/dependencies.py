@@ -6,7 +6,7 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope
-from swarmpy.model import dependencies
+from swarmpy.model.labels import dependencies
 
 CONDITIONS = {
     "service_started": dependencies.STARTED,

@@ -9,8 +9,8 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section, is_unresolved, pairs, record, sequence, string
-from swarmpy.model import devices
-from swarmpy.model.service_labels import LabelError
+from swarmpy.model.labels import devices
+from swarmpy.model.labels.registry import LabelError
 
 T = TypeVar("T")
 _long_device = record({"source": string, "target": string, "permissions": string}, "source")

@@ -14,7 +14,7 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.interpolation import interpolate
-from swarmpy.model import durations, grammar
+from swarmpy.model.syntax import durations, grammar
 
 Reader = Callable[[Node, str, Context], Any]
 """Takes the node, its dotted path for messages, and the context. A result of None leaves the key out."""

@@ -36,7 +36,7 @@ from swarmpy.compose.readers import (
     string,
 )
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
-from swarmpy.model import grammar
+from swarmpy.model.syntax import grammar
 
 _UNSUPPORTED = "Swarm services do not support it"
 _strings = sequence(string)

@@ -8,7 +8,8 @@ from swarmpy.compose import dependencies, devices
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
-from swarmpy.model import durations, grammar, service_labels
+from swarmpy.model.labels import registry as service_labels
+from swarmpy.model.syntax import durations, grammar
 
 Json = dict[str, Any]
 _PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")

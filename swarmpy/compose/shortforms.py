@@ -10,8 +10,8 @@ from swarmpy.compose.context import Context
 from swarmpy.compose.document import Node
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section, is_unresolved, string
-from swarmpy.model import grammar
 from swarmpy.model.limits import MAX_PORTS
+from swarmpy.model.syntax import grammar
 
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 _PORT_KEYS = {"TargetPort": "target", "PublishedPort": "published", "Protocol": "protocol",

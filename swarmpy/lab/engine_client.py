@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import IO
 from urllib.parse import quote
 
+from swarmpy.client.unixhttp import UnixHTTPConnection
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.processes import timeout_scale
-from swarmpy.unixhttp import UnixHTTPConnection
 
 NO_AUTH = base64.urlsafe_b64encode(b"{}").decode()
 

@@ -27,12 +27,12 @@ from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result, decode_command
-from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
 from swarmpy.model.ids import node_id_of, random_id
+from swarmpy.model.network.diagnostics import NetworkSyncStatus
 from swarmpy.model.objects import Node, Task
-from swarmpy.model.usage import Usage
-from swarmpy.plan.explain import explain
+from swarmpy.model.streams.usage import Usage
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.ports import (
     Body,
     Diagnosis,

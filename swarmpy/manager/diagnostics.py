@@ -18,10 +18,10 @@ from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
 from swarmpy.model import codec
 from swarmpy.model import messages as m
-from swarmpy.model.diagnostics import NetworkSyncStatus, NodeReport
 from swarmpy.model.errors import NotFound, Unavailable
 from swarmpy.model.ids import random_id
-from swarmpy.model.network_tables import digest
+from swarmpy.model.network.diagnostics import NetworkSyncStatus, NodeReport
+from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import diagnostics
 from swarmpy.ports import Body, Diagnosis, Entropy, Peer, RemoteError, TransportError
 from swarmpy.state.snapshot import ClusterState

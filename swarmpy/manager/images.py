@@ -14,16 +14,16 @@ from contextlib import suppress
 
 import msgspec
 
-from swarmpy import image_transfer as transfer
 from swarmpy.manager.store import Store
 from swarmpy.model.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node
 from swarmpy.plan import images
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.ports import Body, ControlPlane, Peer
 from swarmpy.ports.images import BlobStore
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import image_transfer as transfer
 
 logger = logging.getLogger(__name__)
 

@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.log_merge import LogMerge, Source
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
 from swarmpy.manager.store import Store
@@ -31,6 +30,7 @@ from swarmpy.ports import (
     TaskLogFrame,
     TransportError,
 )
+from swarmpy.streams.log_merge import LogMerge, Source
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
-from swarmpy.manager.autoscaler import Autoscaler
+from swarmpy.manager.autoscale import Autoscaler
 from swarmpy.manager.control import ManagerControl
 from swarmpy.manager.diagnostics import NetworkDiagnostics
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of

@@ -8,12 +8,12 @@ from contextlib import AbstractAsyncContextManager
 
 import msgspec
 
-from swarmpy.fan_out import ask_nodes
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs.base import SECOND
-from swarmpy.model.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
+from swarmpy.model.streams.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
 from swarmpy.ports import Body, Stream
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import ask_nodes
 
 CONNECT_TIMEOUT = 2.0
 """Seconds for a node to open the stream."""

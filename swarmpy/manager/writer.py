@@ -24,9 +24,9 @@ from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgum
 from swarmpy.model.ids import node_id_of
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
-from swarmpy.plan.liveness import begin_term
-from swarmpy.plan.reconcile import Planner, coalesce
-from swarmpy.plan.schedule.clock import align
+from swarmpy.plan.cron.clock import align
+from swarmpy.plan.nodes.liveness import begin_term
+from swarmpy.plan.pipeline.reconcile import Planner, coalesce
 from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters

@@ -15,7 +15,7 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.network_tables import TableDelta
+from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
 
 

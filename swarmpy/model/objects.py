@@ -14,8 +14,8 @@ from typing import Literal, get_args
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.specs import (
     EndpointSpec,
     FileSpec,
@@ -81,7 +81,7 @@ class KeyRing(StrictStruct, frozen=True, kw_only=True):
 
 
 class RootRotation(StrictStruct, frozen=True, kw_only=True):
-    """A root CA rotation in progress; see plan/ca_rotation.py. Certificates and keys are PEM.
+    """A root CA rotation in progress; see plan/cluster/ca_rotation.py. Certificates and keys are PEM.
 
     The key, tokens and seed move into the cluster object when the last phase begins.
     """
@@ -364,7 +364,7 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
     """The retained runs, oldest first."""
     last_success: int = 0
     clock_offset: int = 0
-    """The leader's wall clock minus cluster time, in ns; see plan/schedule/clock.py."""
+    """The leader's wall clock minus cluster time, in ns; see plan/cron/clock.py."""
 
 
 RUN_ACTIVE, RUN_ENDED = "active", "ended"

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.ids import random_id
-from swarmpy.model.network_tables import encrypted_port
+from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import Cluster, KeyRing, NodeDescription
 from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
@@ -19,10 +19,10 @@ from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.pki.tokens import make_token, make_unlock_key
-from swarmpy.plan import host_usage
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.features import AUTOLOCK, FEATURE_LEVEL
+from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 
 AVAILABILITIES = ("active", "pause", "drain")

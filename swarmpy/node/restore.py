@@ -21,9 +21,9 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.ca_rotation import authorities
+from swarmpy.plan.cluster.ca_rotation import authorities
+from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.plan.restore import restore
 from swarmpy.ports import RemoteError, RestoreRequest, TransportError
 from swarmpy.state.snapshot import ClusterState
 

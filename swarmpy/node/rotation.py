@@ -17,7 +17,7 @@ INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 0.25, 5.0
 
 
 class RotationFollower:
-    """Follows the phases of plan/ca_rotation.py. It stores nothing: each session announces the phase."""
+    """Follows the phases of `ca_rotation`. It stores nothing: each session announces the phase."""
 
     def __init__(self, node_id: str, renewal: CertificateRenewer, transport: RpcTransport) -> None:
         self._node_id, self._renewal, self._transport = node_id, renewal, transport

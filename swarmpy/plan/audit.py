@@ -20,9 +20,9 @@ from swarmpy.model.objects import AnyObject, Cluster, Image, Network, Node, Serv
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
-from swarmpy.plan.failures import failure_message, is_failure
+from swarmpy.plan.cron.notes import changed_runs, run_fields
+from swarmpy.plan.diagnostics.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.schedule.notes import changed_runs, run_fields
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState

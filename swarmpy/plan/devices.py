@@ -13,8 +13,8 @@ from typing import Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.model import devices
-from swarmpy.model.devices import Request
+from swarmpy.model.labels import devices
+from swarmpy.model.labels.devices import Request
 from swarmpy.model.objects import DeviceAccess
 
 Kind = Literal["privileged", "device-policy", "cdi", "device-missing"]

@@ -11,10 +11,12 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model import autoscale, commands, dependencies, schedule
-from swarmpy.model.devices import NOTHING, request_of
+from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
+from swarmpy.model.labels import autoscale, dependencies
+from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
@@ -23,7 +25,7 @@ from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
-VERSIONS = ("0.1.0", "0.2.0")
+VERSIONS = ("0.1.0", "0.2.0", "0.3.0")
 """The first version of swarmpy with each level."""
 FEATURE_LEVEL = len(VERSIONS) - 1
 """The level of this version."""

@@ -13,11 +13,12 @@ from typing import Any, Literal
 import msgspec
 
 from swarmpy.model import commands as c
-from swarmpy.model import dependencies, ids
+from swarmpy.model import ids
 from swarmpy.model.errors import AlreadyExists, ClusterError, InvalidArgument, NotFound
 from swarmpy.model.images import LABEL as IMAGE_LABEL
 from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import NETWORK, REGISTRY, SERVICE, Kind
+from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Service
 from swarmpy.model.specs import (

@@ -10,7 +10,7 @@ numbers, access files, open sockets or start threads.
 
 from __future__ import annotations
 
-from swarmpy.model.dataplane import (
+from swarmpy.model.network.dataplane import (
     DnsAnswer,
     DnsQuery,
     FirewallTable,

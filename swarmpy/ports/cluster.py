@@ -10,9 +10,9 @@ from typing import Any, Protocol
 import msgspec
 
 from swarmpy.model.commands import AnyCommand, Result
-from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
+from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
-from swarmpy.model.usage import Usage
+from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
 from swarmpy.ports.metrics import NodeMetrics

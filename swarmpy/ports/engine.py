@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
 from swarmpy.ports.system import Instant
 
 

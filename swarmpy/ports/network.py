@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model.dataplane import (
+from swarmpy.model.network.dataplane import (
     DnsAnswer,
     DnsQuery,
     FirewallTable,

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.host_usage import HostAddress, HostRoute
 
 
 @dataclass(frozen=True, slots=True)

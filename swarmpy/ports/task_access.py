@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from socket import socket
 from typing import Any, Protocol
 
-from swarmpy.model.task_streams import Reply
+from swarmpy.model.streams.task_access import Reply
 
 
 class TaskAccess(Protocol):

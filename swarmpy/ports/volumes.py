@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from swarmpy.model.volume_streams import LocalVolume
+from swarmpy.model.streams.volumes import LocalVolume
 
 
 class VolumeError(Exception):

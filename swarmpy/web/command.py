@@ -8,9 +8,9 @@ import signal
 import socket
 import sys
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 from swarmpy.web.server import Dashboard
 
 LOOPBACK = "127.0.0.1"

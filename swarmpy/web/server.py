@@ -16,7 +16,7 @@ from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler
 
 from swarmpy import __version__
-from swarmpy.cli.client import Client
+from swarmpy.client.api import Client
 from swarmpy.web import guards
 from swarmpy.web.feed import Feed
 from swarmpy.web.logs import follow_logs

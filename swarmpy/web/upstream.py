@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
-from swarmpy.cli.client import REQUEST_TIMEOUT, Client
-from swarmpy.cli.format.daemon_errors import rewrite_docker_commands
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import REQUEST_TIMEOUT, Client
+from swarmpy.client.daemon_errors import rewrite_docker_commands
 
 Json = dict[str, Any]
 UNREACHABLE = 502

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.docker.usage import counters_from_stats
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
 
 STATS = {
     "read": "1970-01-01T00:00:01.5Z",

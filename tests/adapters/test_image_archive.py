@@ -17,9 +17,9 @@ from swarmpy.adapters.images import overlay2
 from swarmpy.adapters.images import store as stores
 from swarmpy.adapters.images.archive import pack, unpack
 from swarmpy.adapters.images.store import FileBlobStore
-from swarmpy.image_transfer import CorruptBlobError, read_blob
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import engine_tag
+from swarmpy.streams.image_transfer import CorruptBlobError, read_blob
 
 LAYERS = (b"base" * 200_000, gzip.compress(b"top", mtime=0))
 

@@ -13,7 +13,7 @@ from swarmpy.agent.agent import Agent
 from swarmpy.agent.network.attachments import CallLeader
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.network_tables import NetworkTable, compute_delta
+from swarmpy.model.network.tables import NetworkTable, compute_delta
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.ports import Body, Channel, Peer, RemoteError, TransportError

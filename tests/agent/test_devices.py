@@ -10,7 +10,7 @@ import pytest
 from swarmpy import daemon
 from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.agent.devices import DeviceGrants
-from swarmpy.model import devices
+from swarmpy.model.labels import devices
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import DeviceAccess, TaskStatus

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.agent.host_monitor import POLL_INTERVAL, REPORT_BURST, REPORT_INTERVAL, HostMonitor
-from swarmpy.model.host_usage import HostPort
+from swarmpy.model.network.host_usage import HostPort
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.engine import SimEngine

@@ -11,7 +11,7 @@ from swarmpy.agent.session import MAX_UNACKED_BATCHES, TRANSIENT_STATES, Session
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
-from swarmpy.model.timestamps import parse_timestamp
+from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.ports import Body, LogFrame, LogQuery, Peer, RemoteError, TransportError
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.runtime.clock import SimEntropy

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from swarmpy.agent.task_access import TaskStreams
-from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import InvalidArgument, PermissionDenied
+from swarmpy.model.streams import task_access as ts
 from swarmpy.pki.authorization import authorize
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
 from swarmpy.ports import ObservedContainer, Peer

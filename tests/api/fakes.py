@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from swarmpy.api.resources.networks import NETWORK_LABEL
 from swarmpy.manager.usage import UsageCollector
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
-from swarmpy.model.diagnostics import NetworkSyncStatus
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.network.diagnostics import NetworkSyncStatus
 from swarmpy.model.objects import (
     Cluster,
     Node,
@@ -27,12 +27,12 @@ from swarmpy.model.objects import (
     Task,
     TaskStatus,
 )
-from swarmpy.model.usage import Usage
+from swarmpy.model.streams.usage import Usage
 from swarmpy.pki import ca, tokens
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.ports import (
     AttachRequest,
     Diagnosis,

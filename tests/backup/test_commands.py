@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.api import backup_file
-from swarmpy.cli.client import Client
 from swarmpy.cli.main import main
+from swarmpy.client.api import Client
 from swarmpy.model.specs import SECOND
 from tests.api.conftest import Rig, rig  # noqa: F401  a fixture
 from tests.backup.test_format import PASSPHRASE, SAMPLE

@@ -11,10 +11,11 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import ca_rotation, liveness
+from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.cluster.restore import DEFAULT_GRACE, restore
 from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
-from swarmpy.plan.restore import DEFAULT_GRACE, restore
+from swarmpy.plan.nodes import liveness
 from swarmpy.state import invariants
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState

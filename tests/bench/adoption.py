@@ -33,7 +33,7 @@ from swarmpy.agent import journal
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.ports import NetworkPorts, VethPort
 from tests.agent.network.test_firewall import NullPorts
 from tests.agent.stubs import StubState, make_reconciler

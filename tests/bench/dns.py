@@ -31,7 +31,7 @@ import dns.message
 import dns.rrset
 
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from tests.bench.results import Samples, table
 from tests.report import Report, add_write_option
 

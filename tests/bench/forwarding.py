@@ -24,7 +24,7 @@ from pyroute2 import IPRoute
 
 from swarmpy.adapters.linux import netns
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.model.network_tables import derive_mac
+from swarmpy.model.network.tables import derive_mac
 from swarmpy.ports import Link, Neighbor, VethPort
 from tests.bench.results import OURS, Samples, table
 from tests.report import Report, add_write_option

@@ -26,7 +26,7 @@ from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.network_tables import IngressNode, NetworkTable, PublishedPort
+from swarmpy.model.network.tables import IngressNode, NetworkTable, PublishedPort
 from swarmpy.ports import NetworkPorts, VethPort
 from tests.agent.stubs import StubState, make_reconciler
 from tests.bench.adoption import (

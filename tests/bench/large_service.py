@@ -22,7 +22,7 @@ from swarmpy.manager.writer import MAX_ENTRY_BYTES, take_fitting
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.snapshot import apply
 from tests.bench.results import number

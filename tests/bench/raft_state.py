@@ -20,7 +20,7 @@ from pathlib import Path
 
 from swarmpy.manager.writer import MAX_ENTRY_BYTES, take_fitting
 from swarmpy.model import codec
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Batch, Change, Put
 from swarmpy.state.snapshot import ClusterState, apply
 from tests.bench.raft_members import NAMES, RaftCluster

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from swarmpy.model import codec, ids
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.snapshot import ClusterState, apply

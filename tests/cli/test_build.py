@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import Client
-from swarmpy.cli.commands.image.build import build_all, buildkit_reason, cli_arguments
-from swarmpy.cli.commands.image.sdk_build import ADDED_DOCKERFILE, pack_context
+from swarmpy.cli.commands.images.build import build_all, buildkit_reason, cli_arguments
+from swarmpy.cli.commands.images.sdk_build import ADDED_DOCKERFILE, pack_context
 from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 from swarmpy.compose.build import Build
 from swarmpy.model.images import LABEL, PUSHED
 

@@ -15,7 +15,7 @@ from swarmpy.cli.parser.definitions import Command
 from swarmpy.cli.parser.structured_values import parse_mount
 from swarmpy.cli.parser.values import parse_nano_cpus, parse_size
 from swarmpy.cli.reference import render_page
-from swarmpy.model.durations import parse_duration
+from swarmpy.model.syntax.durations import parse_duration
 from tests.cli.conftest import ROOT, Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
@@ -122,7 +122,11 @@ def test_service_ls_imports_nothing_slow(daemon: FakeDaemon, env: dict[str, str]
     )
     loaded = done.stderr.split()
     assert {name.split(".")[0] for name in loaded} & (slow | HEAVY_MODULES) == set()
-    assert {name.split(".")[1] for name in loaded if name.startswith("swarmpy.")} == {"cli", "model"}
+    assert {name.split(".")[1] for name in loaded if name.startswith("swarmpy.")} == {
+        "cli",
+        "client",
+        "model",
+    }
 
 
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])

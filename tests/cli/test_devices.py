@@ -12,7 +12,7 @@ from swarmpy.cli.main import main
 from swarmpy.cli.parser.definitions import Command, CommandError, ParsedArgs
 from swarmpy.cli.parser.flags import parse
 from swarmpy.compose import ComposeError, convert, load
-from swarmpy.model.devices import DEVICES_LABEL, FLAGS, PRIVILEGED_LABEL, RULES_LABEL
+from swarmpy.model.labels.devices import DEVICES_LABEL, FLAGS, PRIVILEGED_LABEL, RULES_LABEL
 
 
 def parsed(flags, *args):

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import DEFAULT_HOST, resolve_host, socket_path
 from swarmpy.cli.commands.swarm import start_daemon as starting
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import DEFAULT_HOST, resolve_host, socket_path
 from tests.cli.conftest import ROOT, Run, start
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon
 

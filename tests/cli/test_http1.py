@@ -8,7 +8,7 @@ from io import BytesIO
 
 import pytest
 
-from swarmpy.cli.http1 import MAX_HEADERS, MAX_LINE_BYTES, ProtocolError, Response, send_request
+from swarmpy.client.http1 import MAX_HEADERS, MAX_LINE_BYTES, ProtocolError, Response, send_request
 
 OK = b"HTTP/1.1 200 OK\r\n"
 SIZED = OK + b"content-LENGTH: 5\r\n\r\nhello"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import ApiError, Client
+from swarmpy.client.api import ApiError, Client
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.node import addresses
 from swarmpy.node.dependencies import Interface
@@ -71,7 +71,7 @@ def test_error_without_text_is_named_by_its_type(swarmpy: Run, monkeypatch: pyte
     def reset(*_args: object) -> None:
         raise ConnectionResetError
 
-    monkeypatch.setattr("swarmpy.cli.client.Response", reset)
+    monkeypatch.setattr("swarmpy.client.api.Response", reset)
     assert swarmpy("info").err.endswith(": ConnectionResetError\n")
 
 

@@ -6,9 +6,9 @@ from itertools import count
 
 import pytest
 
-from swarmpy.cli.client import ApiError
 from swarmpy.cli.commands.node.progress import wait_for_node
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import ApiError
 
 MOVING = {"name": "web.1", "left": False, "replacement": "", "detail": "waiting for its turn"}
 REPORT = {"name": "w1", "state": "ready", "availability": "drain", "role_pending": False, "tasks": [MOVING]}

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy import compose
-from swarmpy.model.dependencies import LABEL
+from swarmpy.model.labels.dependencies import LABEL
 
 FILE = """\
 services:

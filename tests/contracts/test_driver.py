@@ -17,8 +17,8 @@ from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.docker.networks import NETWORK_DRIVER, NETWORK_LABEL
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.endpoints import dns_host_config, local_networks
 from swarmpy.ports import EngineError

@@ -10,7 +10,7 @@ from swarmpy.adapters.ipvs import fwmark_nftables
 from swarmpy.adapters.linux import routes
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables, mesh_rules
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.ports import MeshPort, MeshTable, NetworkError, SandboxTable
 from tests.contracts.netlab import Lab, flows, half_close, ip, tcp_pair, udp_socket
 from tests.contracts.test_mesh import BACKENDS, build_lab, returns

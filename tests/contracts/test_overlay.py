@@ -30,7 +30,7 @@ from swarmpy.adapters.overlay.naming import (
     parse_endpoint_alias,
     parse_network_alias,
 )
-from swarmpy.model.network_tables import derive_mac
+from swarmpy.model.network.tables import derive_mac
 from swarmpy.ports import Link, Neighbor, NetworkError, ObservedLink, VethPort
 from tests.contracts.overlay_sites import (
     ADDRESSES,

@@ -15,7 +15,7 @@ import pytest
 from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.linux.path_probes import KernelPathProber
 from swarmpy.adapters.overlay import KernelOverlay
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 from swarmpy.ports import L2Endpoint, Link, Neighbor, NetworkError, VethPort
 from tests.contracts.netlab import Lab, ip
 

@@ -17,7 +17,7 @@ import pytest
 from swarmpy.adapters.linux import host_usage, sockets
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.linux.sockets import ProcSockets
-from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.ports import Sockets
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.sockets import SimSockets

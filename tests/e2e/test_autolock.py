@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import Client
+from swarmpy.client.api import Client
 from swarmpy.lab import nodes
 from swarmpy.pki.tokens import make_unlock_key
 from tests.e2e.cluster import WEB_1, Cluster, wait_until

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.client import Client
+from swarmpy.client.api import Client
 from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.traffic import traffic, wait_for_response

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmpy.adapters.overlay.naming import namespace_name
-from swarmpy.cli.client import Client
+from swarmpy.client.api import Client
 from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(180)]

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from swarmpy.cli.client import Client
+from swarmpy.client.api import Client
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]

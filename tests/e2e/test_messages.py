@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
 API_SOCKET = "/run/swarmpy/swarmpy.sock"
 POST = f"""
 import sys
-from swarmpy.unixhttp import UnixHTTPConnection
+from swarmpy.client.unixhttp import UnixHTTPConnection
 connection = UnixHTTPConnection("{API_SOCKET}", 30, "swarmpy")
 connection.request("POST", "/services/create", sys.argv[1], {{"Content-Type": "application/json"}})
 print(connection.getresponse().read().decode())

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy import __version__
+from swarmpy.client.unixhttp import UnixHTTPConnection
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
-from swarmpy.unixhttp import UnixHTTPConnection
 from tests import monitoring
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.monitoring import values

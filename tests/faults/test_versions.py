@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
-from swarmpy.model.network_tables import Endpoint, NetworkTable, digest
+from swarmpy.model.network.tables import Endpoint, NetworkTable, digest
 from swarmpy.ports import UnreadableEntryError
 from tests.faults.versions import VERSION_PREFIX, make_next
 
@@ -20,7 +20,7 @@ import json, sys
 from swarmpy import __version__
 from swarmpy.model.objects import Node, NodeDescription, Service
 from swarmpy.model import codec
-from swarmpy.model.network_tables import NetworkTable, digest
+from swarmpy.model.network.tables import NetworkTable, digest
 from swarmpy.state.changes import Batch, Put
 
 def entry(item):

@@ -40,11 +40,11 @@ EDITS = (
     ),
     # New network table fields, which are never set.
     (
-        "model/network_tables.py",
+        "model/network/tables.py",
         "    serving: bool = False\n",
         "    serving: bool = False\n    weight: int = 0\n",
     ),
-    ("model/network_tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
+    ("model/network/tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
     # New agent, leader and Raft messages, sent with every heartbeat and connection.
     ("model/messages.py", _AGENT_MESSAGE, f"{_MESSAGE.format('Yawn')}AgentMessage = Yawn | Heartbeat |"),
     ("model/messages.py", _LEADER_MESSAGE, f"{_MESSAGE.format('Wink')}{_LEADER_MESSAGE}    Wink |\n"),

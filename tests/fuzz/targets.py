@@ -42,26 +42,28 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
-from swarmpy.cli import http1
 from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
 from swarmpy.cli.commands.task_access.port_forward import parse_ports
-from swarmpy.cli.commands.volume.transfer import split_frames
+from swarmpy.cli.commands.volumes.transfer import split_frames
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
-from swarmpy.cli.ssh import address as ssh_address
-from swarmpy.cli.ssh import multiplexer
+from swarmpy.client import http1
+from swarmpy.client.ssh import address as ssh_address
+from swarmpy.client.ssh import multiplexer
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import autoscale, codec, dependencies, devices, messages, rebalance, schedule
+from swarmpy.model import codec, messages
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import autoscale, dependencies, devices, rebalance
+from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens

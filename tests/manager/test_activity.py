@@ -20,7 +20,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Image, NodeDescription, RootRotation, TaskStatus
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.audit import describe_command
-from swarmpy.plan.ca_rotation import step_id
+from swarmpy.plan.cluster.ca_rotation import step_id
 from swarmpy.ports import AmbiguousError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put

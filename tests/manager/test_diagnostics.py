@@ -11,9 +11,9 @@ from swarmpy.manager.diagnostics import FORWARD_TIMEOUT, REPORT_TIMEOUT, Network
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import codec
 from swarmpy.model import messages as m
-from swarmpy.model.diagnostics import NetworkSyncStatus, NodeReport
 from swarmpy.model.errors import NotFound, Unavailable
-from swarmpy.model.network_tables import digest
+from swarmpy.model.network.diagnostics import NetworkSyncStatus, NodeReport
+from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import tables
 from swarmpy.ports import Body, Diagnosis, Peer, RemoteError, TransportError
 from tests.manager.fakes import pipe

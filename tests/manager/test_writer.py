@@ -14,7 +14,7 @@ from swarmpy.model.commands import CreateService, InitCluster, ObserveNode, Remo
 from swarmpy.model.errors import AlreadyExists, NotFound, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service
-from swarmpy.plan.reconcile import Planner, PlanSteps
+from swarmpy.plan.pipeline.reconcile import Planner, PlanSteps
 from swarmpy.ports import NotLeaderError
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.snapshot import ClusterState

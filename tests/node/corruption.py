@@ -23,7 +23,7 @@ from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.agent import journal as agent_journal
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, ManagerPeer
-from swarmpy.model.network_tables import Endpoint, NetworkTable
+from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.node import record
 from swarmpy.pki.ca import CertificateAuthority

@@ -20,7 +20,7 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.identity import NodeIdentity, is_trusted
 from swarmpy.pki.probe_key import derive_probe_key
-from swarmpy.plan import ca_rotation
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.ports import JoinRequest, LogQuery
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.faults.base import take_down

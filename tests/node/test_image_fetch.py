@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from swarmpy import image_transfer
 from swarmpy.adapters.images.archive import unpack
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
@@ -23,6 +22,7 @@ from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Body, EngineError, Peer
 from swarmpy.ports.images import ImagePorts, ReadBlob
+from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import LAYERS, export
 from tests.plan.test_images import Cluster
 

@@ -9,11 +9,11 @@ from typing import TypeVar
 
 import pytest
 
-from swarmpy.log_merge import MAX_BUFFERED_BYTES, MAX_BUFFERED_ITEMS, LogMerge, Source, sort_key
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.logs import MAX_NODE_WAIT, LogBroker
 from swarmpy.ports import Body, LogQuery, Peer
 from swarmpy.sim.fakes.containers import Behaviour
+from swarmpy.streams.log_merge import MAX_BUFFERED_BYTES, MAX_BUFFERED_ITEMS, LogMerge, Source, sort_key
 from tests.manager.fakes import pipe
 from tests.manager.test_unresponsive_nodes import READER, CountingEntropy, in_virtual_time, placed, stop_jobs
 from tests.node.test_broken_log import ClusterHarness

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.manager.usage import CONNECT_TIMEOUT, REPLY_TIMEOUT
-from swarmpy.model.usage import Counters, Usage, UsageReply
+from swarmpy.model.streams.usage import Counters, Usage, UsageReply
 from swarmpy.sim.fakes.engine import SimEngine
 from tests.node.test_broken_log import ClusterHarness
 

@@ -18,7 +18,7 @@ from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Node, NodeDescription
-from swarmpy.model.volume_streams import ImportParams, LocalVolume
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports import RemoteError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes

@@ -12,11 +12,11 @@ from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Cluster, KeyRing, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.orchestrator.slots import spec_parts
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState

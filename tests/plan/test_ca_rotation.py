@@ -10,8 +10,8 @@ from swarmpy.model.commands import AnyCommand, ConfirmRotation, JoinNode, LeaveC
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, RootRotation
-from swarmpy.plan import ca_rotation
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node
 

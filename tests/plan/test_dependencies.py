@@ -5,14 +5,15 @@ import json
 import pytest
 
 from swarmpy.api import render
-from swarmpy.model import autoscale, dependencies
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import autoscale, dependencies
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan import reconcile, stack
+from swarmpy.plan import stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
 
 JOB = {"Mode": {"ReplicatedJob": {}}, "template": {"RestartPolicy": {"Condition": "none"}}}

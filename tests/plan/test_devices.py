@@ -2,14 +2,14 @@
 
 import pytest
 
-from swarmpy.model import devices
 from swarmpy.model.commands import CreateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import devices
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import DeviceAccess
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.devices import host_config, sanitize
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.orchestrator.test_jobs import submit
 

@@ -7,8 +7,8 @@ import pytest
 
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan.explain import explain
-from swarmpy.plan.liveness import RESTART_GRACE
+from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.nodes.liveness import RESTART_GRACE
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.scheduler.explain import format_bytes, format_cpus
 from swarmpy.state.changes import Put

@@ -18,9 +18,9 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, Role, TaskState, holds_resources
 from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.liveness import begin_term
+from swarmpy.plan.nodes.liveness import begin_term
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState

@@ -11,7 +11,13 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.liveness import MAX_EXTENDED_TIMEOUT, RESTART_GRACE, begin_term, down_deadline, should_probe
+from swarmpy.plan.nodes.liveness import (
+    MAX_EXTENDED_TIMEOUT,
+    RESTART_GRACE,
+    begin_term,
+    down_deadline,
+    should_probe,
+)
 from tests.plan.harness import PlanHarness, make_node, spec
 
 

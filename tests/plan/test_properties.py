@@ -24,13 +24,14 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, TaskState, is_valid_transition
 from swarmpy.model.objects import Attachment, Resource
 from swarmpy.model.specs import VNI_OPTION
-from swarmpy.plan import liveness, reconcile
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission import standalone as admission
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import tables
+from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.plan.volumes import affinity

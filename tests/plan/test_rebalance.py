@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.image_volumes import ImageVolumes
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan import reconcile
+from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import planner
 from swarmpy.plan.rebalance.obstacles import tied_to_nodes
 from swarmpy.state import invariants

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan import reconcile
-from swarmpy.plan.reconcile import coalesce
+from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.pipeline.reconcile import coalesce
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec

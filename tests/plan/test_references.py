@@ -7,7 +7,7 @@ import pytest
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus
-from swarmpy.plan import references
+from swarmpy.plan.lookup import references
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model.errors import InvalidArgument, NotFound, Unavailable
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, Service, Task, TaskStatus
-from swarmpy.plan.task_targets import by_container, resolve
+from swarmpy.plan.lookup.task_targets import by_container, resolve
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan import reconcile
 from swarmpy.plan.orchestrator.modes import replicated
-from swarmpy.plan.work_queue import Timers, WorkQueue
+from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.pipeline.work_queue import Timers, WorkQueue
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 

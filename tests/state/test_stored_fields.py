@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.host_usage import HostAddress, HostPort, HostRoute, HostUsage
+from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.objects import DeviceAccess, NodeDescription, PortStatus, Resource, TaskStatus
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import SnapshotChunk

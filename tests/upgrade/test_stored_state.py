@@ -9,7 +9,7 @@ from swarmpy.manager.store import Store
 from swarmpy.node import record
 from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.invariants import check
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
 from tests.adapters.raft.one_member import wait_until_leader

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from swarmpy.cli.client import Client
-from swarmpy.plan.explain import explain
+from swarmpy.client.api import Client
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.web.server import Dashboard
 from tests.api.conftest import Rig, rig
 from tests.cli.ssh.conftest import ssh

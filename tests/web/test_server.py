@@ -16,8 +16,8 @@ import aiohttp
 import pytest
 
 from swarmpy.api.resources import summary
-from swarmpy.cli.client import Client
 from swarmpy.cli.main import main
+from swarmpy.client.api import Client
 from swarmpy.model.commands import UpdateService
 from swarmpy.web import feed, server
 from swarmpy.web.operations import ACTIONS, QUERIES

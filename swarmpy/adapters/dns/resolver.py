@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarmpy.adapters.dns import packets
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from swarmpy.ports.network import ResolveFunc
 
 log = logging.getLogger(__name__)

@@ -15,7 +15,7 @@ from swarmpy.adapters.dns.sockets import ListenSockets, bind_sockets, namespace_
 from swarmpy.adapters.dns.supervisor import StandbySupervisor
 from swarmpy.adapters.dns.upstream import Forwarder, ResolvConf
 from swarmpy.adapters.dns.zone import DnsLimits, Zone
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from swarmpy.ports.network import NetworkError, ResolveFunc
 
 DRAIN_TIMEOUT = 1.0

@@ -10,7 +10,7 @@ import struct
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
-from swarmpy.model.timestamps import parse_timestamp
+from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.ports import ContainerPorts, EngineError, EngineUnavailableError, LogFrame, ObservedContainer
 
 _EXITED = re.compile(r"Exited \((\d+)\)")

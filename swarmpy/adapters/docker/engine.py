@@ -25,7 +25,7 @@ from swarmpy.adapters.docker.decoding import (
 )
 from swarmpy.adapters.docker.inspect_cache import InspectCache
 from swarmpy.adapters.docker.usage import counters_from_stats
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import (
     ContainerPorts,
     EngineError,

@@ -19,7 +19,7 @@ import aiohttp
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import decode_error
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.model.task_streams import Reply
+from swarmpy.model.streams.task_access import Reply
 from swarmpy.ports import EngineError, EngineUnavailableError, NetworkError
 
 CONNECT_TIMEOUT = 5.0

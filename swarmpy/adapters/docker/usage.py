@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarmpy.model.timestamps import parse_timestamp
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
+from swarmpy.model.syntax.timestamps import parse_timestamp
 
 
 def counters_from_stats(stats: Mapping[str, Any]) -> Counters | None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from swarmpy.model.devices import MAX_PRESENT
+from swarmpy.model.labels.devices import MAX_PRESENT
 from swarmpy.model.objects import DeviceAccess
 
 logger = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from swarmpy.adapters.linux import netlink, routes
 from swarmpy.adapters.linux.netlink import Netlink
-from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.ports import HostSocket
 
 MIN_EPHEMERAL_AGE = 60.0

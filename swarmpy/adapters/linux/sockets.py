@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarmpy.adapters.linux import host_usage, routes
-from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.ports import HostSocket
 
 TABLES = ("tcp", "tcp6")

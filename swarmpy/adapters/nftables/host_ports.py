@@ -8,8 +8,8 @@ from collections.abc import Collection
 
 from swarmpy.adapters.linux import conntrack, routes
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.model import addressing
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network import addressing
+from swarmpy.model.network.dataplane import HostBinding
 
 
 def delete_stale_flows(host: str, bindings: Collection[HostBinding]) -> None:

@@ -34,7 +34,7 @@ from swarmpy.adapters.nftables.mesh_rules import (
     VethPair,
 )
 from swarmpy.adapters.nftables.monitor import ObservationCache
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.ports import MeshPort, MeshTable, NetworkError
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from swarmpy.adapters.linux.conntrack import HALF_CLOSED_TIMEOUT
 from swarmpy.adapters.nftables.balancer_rules import KEEP_TRACKING, LINK_RE, MARK, rotate_backends, validated
-from swarmpy.model import addressing
+from swarmpy.model.network import addressing
 from swarmpy.ports import MeshPort, MeshTable, NetworkError
 
 NAME = "swarmpy_mesh"

@@ -16,7 +16,7 @@ from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.links import Device
 from swarmpy.adapters.overlay.namespace_state import NamespaceState
 from swarmpy.adapters.overlay.naming import BRIDGE, LOOPBACK, VXLAN, NamespaceIdentity
-from swarmpy.model.network_tables import derive_mac
+from swarmpy.model.network.tables import derive_mac
 from swarmpy.ports import Link, Neighbor
 
 GONE_ERRNOS = (errno.ENODEV, errno.ENOENT, errno.EADDRNOTAVAIL)

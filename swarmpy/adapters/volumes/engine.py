@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files
-from swarmpy.model.volume_streams import LocalVolume, VolumeContainer
+from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError, StagedVolume, VolumeError
 

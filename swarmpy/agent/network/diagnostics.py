@@ -14,10 +14,10 @@ from typing import TypeVar
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.model import codec
-from swarmpy.model.diagnostics import NetworkProblem, NodeReport, OverlayPath, UnderlayPath
-from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.messages import DiagnoseRequest
-from swarmpy.model.network_tables import NetworkTable, digest
+from swarmpy.model.network.diagnostics import NetworkProblem, NodeReport, OverlayPath, UnderlayPath
+from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.tables import NetworkTable, digest
 from swarmpy.plan.agent.network import local_tables, probes
 from swarmpy.plan.network import diagnostics
 from swarmpy.ports import Engine, EngineError, NetworkError, RemoteError, RpcTransport, TransportError

@@ -7,7 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 
-from swarmpy.model.diagnostics import RepairRecord
+from swarmpy.model.network.diagnostics import RepairRecord
 from swarmpy.ports import NetworkError
 
 logger = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ between calls is what one container start requires.
 from __future__ import annotations
 
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.model.dataplane import VethPort
+from swarmpy.model.network.dataplane import VethPort
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.network.local_tables import on_link_subnets
 from swarmpy.ports import EndpointRequest, JoinResponse, NetworkError

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from swarmpy.model.dataplane import FirewallTable, IpsecTable
+from swarmpy.model.network.dataplane import FirewallTable, IpsecTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.ports import NetworkError, NetworkPorts
 

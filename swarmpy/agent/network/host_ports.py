@@ -11,7 +11,7 @@ import logging
 
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.local_state import LocalState
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.plan.agent.network import host_ports
 from swarmpy.ports import NetworkError, RoutingMesh
 

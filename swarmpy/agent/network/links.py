@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
-from swarmpy.model.dataplane import Link, ObservedLink, VethPort
+from swarmpy.model.network.dataplane import Link, ObservedLink, VethPort
 from swarmpy.plan.agent.network.reconcile import UpdateForwarding
 from swarmpy.ports import NetworkError, Overlay
 

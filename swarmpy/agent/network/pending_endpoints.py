@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarmpy.model.dataplane import ObservedLink
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network.dataplane import ObservedLink
 from swarmpy.plan.agent.tasks.model import LocalTask
 
 JOIN_TIMEOUT = 60.0

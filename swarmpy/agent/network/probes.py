@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from math import inf
 
-from swarmpy.model.diagnostics import UnderlayPath
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.diagnostics import UnderlayPath
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import probes as p
 from swarmpy.ports import Entropy, NetworkError, Prober
 

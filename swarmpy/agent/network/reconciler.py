@@ -22,9 +22,9 @@ from swarmpy.agent.network.links import LinkCache
 from swarmpy.agent.network.pending_endpoints import JOIN_TIMEOUT, PendingEndpoints, starting_endpoints
 from swarmpy.agent.network.rules import RuleManager
 from swarmpy.agent.poll_interval import Throttle
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery, ObservedLink
 from swarmpy.model.messages import NetworkUpdates
-from swarmpy.model.network_tables import NetworkTable, apply_delta
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery, ObservedLink
+from swarmpy.model.network.tables import NetworkTable, apply_delta
 from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p
 from swarmpy.plan.agent.network.dns import Resolver, upstreams

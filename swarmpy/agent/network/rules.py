@@ -9,7 +9,7 @@ from functools import partial
 
 from swarmpy.agent.network.drift import DriftLog, fingerprint_matches
 from swarmpy.agent.poll_interval import Throttle
-from swarmpy.model.dataplane import MeshTable, SandboxTable
+from swarmpy.model.network.dataplane import MeshTable, SandboxTable
 from swarmpy.ports import NetworkError, NetworkPorts
 
 logger = logging.getLogger(__name__)

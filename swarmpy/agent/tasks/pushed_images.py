@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from swarmpy import image_transfer as transfer
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import DIGEST, MAX_CONFIG_BYTES, engine_tag, parse_config
 from swarmpy.model.objects import Blob, Image
@@ -32,6 +31,7 @@ from swarmpy.ports import (
     TransportError,
 )
 from swarmpy.ports.images import ImagePorts
+from swarmpy.streams import image_transfer as transfer
 
 logger = logging.getLogger(__name__)
 

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from swarmpy import image_transfer as transfer
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import pinned_id
 from swarmpy.model.objects import Image, Node
 from swarmpy.plan import features
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import image_transfer as transfer
 
 LIST_TIMEOUT = 30.0
 """Seconds for one node's listing, which includes connecting."""

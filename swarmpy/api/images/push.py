@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from swarmpy import image_transfer as transfer
 from swarmpy.api.context import ApiContext, shielded
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
@@ -22,6 +21,7 @@ from swarmpy.plan import features, images
 from swarmpy.ports import EngineError
 from swarmpy.ports.images import ImagePorts, LocalImage
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import image_transfer as transfer
 
 Emit = Callable[[dict[str, Any]], None]
 PROGRESS_INTERVAL = 0.2

@@ -22,7 +22,7 @@ from swarmpy.api.render import service_status
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.schedule import runs
+from swarmpy.plan.cron import runs
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics

@@ -16,7 +16,7 @@ from swarmpy.model.specs.base import UInt64
 from swarmpy.model.specs.defaults import CA_SECRET_FIELDS
 from swarmpy.pki import ca, roots, tokens
 from swarmpy.pki.errors import PkiError
-from swarmpy.plan import ca_rotation
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.state.snapshot import ClusterState
 
 

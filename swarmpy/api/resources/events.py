@@ -30,8 +30,8 @@ from swarmpy.model.kinds import REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Node, Object, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale.notes import autoscale_events
+from swarmpy.plan.cron.notes import run_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.schedule.notes import run_events
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState

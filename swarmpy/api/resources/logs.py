@@ -20,13 +20,13 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route, api_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.resources.events import parse_time_filter
-from swarmpy.log_merge import sort_key
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
-from swarmpy.model.timestamps import parse_timestamp
+from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.log_merge import sort_key
 
 STDOUT, STDERR, SYSTEM = 1, 2, 3
 MAX_BUFFERED_BATCHES = 2

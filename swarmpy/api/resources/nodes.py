@@ -13,7 +13,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
-from swarmpy.plan.drain_progress import departures
+from swarmpy.plan.diagnostics.drain_progress import departures
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
 _ROLES = tuple(role.api_name for role in Role)

@@ -10,13 +10,13 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.failures import find_failing, is_current_failure, is_failure, log_task
+from swarmpy.plan.diagnostics.failures import find_failing, is_current_failure, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.schedule.notes import status_line
 from swarmpy.state.snapshot import ClusterState
 
 

@@ -10,8 +10,8 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.errors import NotFound
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
-from swarmpy.model.usage import Sample
-from swarmpy.plan import references, task_targets
+from swarmpy.model.streams.usage import Sample
+from swarmpy.plan.lookup import references, task_targets
 from swarmpy.state.snapshot import ClusterState
 
 

@@ -21,8 +21,8 @@ from swarmpy.api.volumes.operations import Emit, VolumeOperations
 from swarmpy.model.commands import ForgetVolume
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.objects import Node, Volume
-from swarmpy.model.volume_streams import ImportParams
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import node_name, tasks_using
 from swarmpy.state.snapshot import ClusterState
 

@@ -24,10 +24,10 @@ from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.resources.tasks import render_task
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
-from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.objects import Task
-from swarmpy.plan import task_targets
+from swarmpy.model.streams import task_access as ts
+from swarmpy.plan.lookup import task_targets
 from swarmpy.state.snapshot import ClusterState
 
 MAX_LOST_SESSIONS = 256

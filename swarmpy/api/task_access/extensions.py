@@ -14,9 +14,9 @@ from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.task_access.docker import audit_access, reach
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
-from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import ClusterError
-from swarmpy.plan import task_targets
+from swarmpy.model.streams import task_access as ts
+from swarmpy.plan.lookup import task_targets
 
 log = logging.getLogger("swarmpy.api")
 

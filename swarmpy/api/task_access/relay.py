@@ -1,4 +1,4 @@
-"""The manager's end of task streams (model/task_streams.py): relays requests and upgraded connections.
+"""The manager's end of task streams (model/streams/task_access.py): relays requests and upgraded connections.
 
 The manager writes every response head itself and limits what it buffers, because a worker is not trusted
 with the client's connection.
@@ -18,11 +18,11 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from swarmpy import tunnel
-from swarmpy.model import task_streams as ts
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Node, Task
+from swarmpy.model.streams import task_access as ts
 from swarmpy.ports import ControlPlane, Stream
+from swarmpy.streams import tunnel
 
 MAX_REPLY_BYTES = 4 * 1024 * 1024
 """Maximum size of a response that is not an archive."""

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from swarmpy.model import volume_streams as vs
 from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound, Unavailable
 from swarmpy.model.objects import Node
-from swarmpy.plan import references
+from swarmpy.model.streams import volumes as vs
+from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
 

@@ -1,4 +1,4 @@
-"""Asks the nodes which volumes their tasks got from their images (model/image_volumes.py)."""
+"""Asks the nodes which volumes their tasks got from their images (model/streams/image_volumes.py)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Iterable
 
 import msgspec
 
-from swarmpy.fan_out import ask_nodes
-from swarmpy.model.image_volumes import LIST, ImageVolumes, Reply, Request
 from swarmpy.model.objects import Node, Task
+from swarmpy.model.streams.image_volumes import LIST, ImageVolumes, Reply, Request
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import ask_nodes
 
 TIMEOUT = 15.0
 """Seconds for a node to open the stream and inspect the containers."""

@@ -15,7 +15,7 @@ from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import features
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import is_quiesced
 from swarmpy.ports import ControlPlane
 

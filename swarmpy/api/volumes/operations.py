@@ -15,13 +15,13 @@ import msgspec
 
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.lease import Lease
-from swarmpy.model import volume_streams as vs
 from swarmpy.model.commands import ForgetVolume, RecordVolume, ReleaseVolume
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
+from swarmpy.model.streams import volumes as vs
 from swarmpy.plan import features
-from swarmpy.plan.nodes import is_active, is_reachable
+from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import check_move, drain_moves, services_needing, volumes_moving_with
 from swarmpy.plan.volumes.copies import occupied_message
 from swarmpy.plan.volumes.mounts import node_name, tasks_using

@@ -14,7 +14,7 @@ from swarmpy.cli.format.human import (
     time_ago,
 )
 from swarmpy.gotemplate.values import go_text
-from swarmpy.model.devices import request_of
+from swarmpy.model.labels.devices import request_of
 
 Lines = list[str]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import (
     capitalize,
     display_image,
@@ -17,6 +16,7 @@ from swarmpy.cli.format.human import (
 )
 from swarmpy.cli.format.output import print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 
 ERROR_WIDTH = 30
 _HEADERS = {"ID": "ID", "Name": "NAME", "Image": "IMAGE", "Node": "NODE", "DesiredState": "DESIRED STATE",

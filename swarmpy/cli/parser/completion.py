@@ -6,10 +6,10 @@ definitions, and object names from the daemon. If the daemon is unreachable, nam
 
 from __future__ import annotations
 
-from swarmpy.cli.client import Client, is_remote
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
+from swarmpy.client.api import Client, is_remote
 
 BASH = r"""# swarmpy completion for bash: source <(swarmpy completion bash)
 _swarmpy() {
@@ -111,8 +111,8 @@ def _command_candidates(command: Command, words: list[str], last: str, host: str
 def _connect(host: str) -> Client:
     client = Client(host)
     if is_remote(host):
-        from swarmpy.cli.ssh.address import parse_address
-        from swarmpy.cli.ssh.tunnel import tunnel_to
+        from swarmpy.client.ssh.address import parse_address
+        from swarmpy.client.ssh.tunnel import tunnel_to
 
         tunnel_to(parse_address(client.host), prompts=False)  # a prompt would garble the command line
     return client

@@ -12,7 +12,7 @@ from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
-    "image": ("Distribute images without a registry", "swarmpy.cli.commands.image.table"),
+    "image": ("Distribute images without a registry", "swarmpy.cli.commands.images.table"),
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Troubleshoot overlay networks", "swarmpy.cli.commands.network.doctor_table"),
     "node": ("Manage nodes", "swarmpy.cli.commands.node.table"),
@@ -20,7 +20,7 @@ GROUPS = {
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the swarm", "swarmpy.cli.commands.swarm.table"),
-    "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volume.table"),
+    "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volumes.table"),
 }
 TOP_LEVEL = {
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),

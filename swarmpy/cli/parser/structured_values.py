@@ -11,7 +11,7 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import parse_bool, parse_decimal
-from swarmpy.model.grammar import parse_host_address, parse_short_port, parse_size
+from swarmpy.model.syntax.grammar import parse_host_address, parse_short_port, parse_size
 
 _LONG_SYNTAX = re.compile(r"\w=\w")  # equivalent to Docker's \w+=\w+(,\w+=\w+)*, but linear time
 _MOUNT_SWITCHES = frozenset(("readonly", "ro", "volume-nocopy", "bind-nonrecursive", "bind-create-src"))

@@ -10,8 +10,8 @@ import os
 import re
 
 from swarmpy.cli.parser.definitions import FlagType
-from swarmpy.model.durations import parse_duration
-from swarmpy.model.grammar import parse_ip_address, parse_nano_cpus, parse_size
+from swarmpy.model.syntax.durations import parse_duration
+from swarmpy.model.syntax.grammar import parse_ip_address, parse_nano_cpus, parse_size
 
 _FLOAT = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _MAX_DIGITS = 1000

@@ -10,9 +10,9 @@ import sys
 from contextlib import suppress
 from threading import Thread
 
-from swarmpy.cli.client import START_HINT, resolve_host, socket_path
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.cli.ssh.multiplexer import GREETING, Frame, Multiplexer, ProtocolError
+from swarmpy.client.api import START_HINT, resolve_host, socket_path
+from swarmpy.client.ssh.multiplexer import GREETING, Frame, Multiplexer, ProtocolError
 
 
 def relay(parsed: ParsedArgs) -> int:

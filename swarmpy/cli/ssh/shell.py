@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.cli.ssh.address import SshAddress
-from swarmpy.cli.ssh.command import EXIT_NOT_FOUND, EXIT_SSH_FAILED, running, ssh_failure, stop_ssh
+from swarmpy.client.ssh.address import SshAddress
+from swarmpy.client.ssh.command import EXIT_NOT_FOUND, EXIT_SSH_FAILED, running, ssh_failure, stop_ssh
 
 _BASH = ("bash", "--norc", "-s")
 _SUDO_WITH_PASSWORD = ("sudo", "-S", "-k", "-p", "")

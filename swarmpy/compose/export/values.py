@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from swarmpy.compose.project import Dumper
-from swarmpy.model.durations import NANOSECONDS
+from swarmpy.model.syntax.durations import NANOSECONDS
 
 
 class Octal(int):

@@ -18,7 +18,7 @@ from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.dispatcher.validation import resolve_node_address
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.messages import DUPLICATE_REASON, Claim
-from swarmpy.plan import duplicates
+from swarmpy.plan.nodes import duplicates
 from swarmpy.ports import Body, Clock, Peer, RemoteError
 from swarmpy.state.snapshot import ClusterState
 

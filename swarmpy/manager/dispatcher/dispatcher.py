@@ -28,8 +28,8 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
-from swarmpy.plan import ca_rotation
 from swarmpy.plan.admission.tasks import split_report
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids

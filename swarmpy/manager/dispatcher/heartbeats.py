@@ -15,7 +15,7 @@ from swarmpy.model.commands import AnyCommand, ObserveNode, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import node_id_of
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan import liveness
+from swarmpy.plan.nodes import liveness
 from swarmpy.ports import Clock, ReplicatedLog
 from swarmpy.state.snapshot import ClusterState
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from swarmpy.model.messages import NetworkUpdates
-from swarmpy.model.network_tables import NetworkTable, TableDelta, compute_delta
+from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import ACK_TIMEOUT
 from swarmpy.state.snapshot import ClusterState

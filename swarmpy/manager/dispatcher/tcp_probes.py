@@ -10,7 +10,7 @@ from swarmpy.model.commands import AnyCommand, ObserveHostAlive, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.plan.liveness import should_probe
+from swarmpy.plan.nodes.liveness import should_probe
 from swarmpy.ports import RpcTransport
 from swarmpy.state.snapshot import ClusterState
 

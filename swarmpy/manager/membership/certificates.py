@@ -16,7 +16,7 @@ from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError, TokenError, WrongClusterError
 from swarmpy.pki.tokens import role_of_token
-from swarmpy.plan.ca_rotation import authorities
+from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.ports import Body, Clock, Peer, RemoteError
 from swarmpy.state.snapshot import ClusterState
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.model import commands as c
-from swarmpy.plan import ca_rotation, features
+from swarmpy.plan import features
 from swarmpy.plan.admission import (
     autoscale,
     cluster,
@@ -17,14 +17,15 @@ from swarmpy.plan.admission import (
     images,
     network,
     node,
-    schedule,
     service,
     standalone,
     tasks,
-    volume,
 )
+from swarmpy.plan.admission import cron as schedule
+from swarmpy.plan.admission import volumes as volume
 from swarmpy.plan.admission.rebalance import rebalance
 from swarmpy.plan.admission.restart import restart
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 

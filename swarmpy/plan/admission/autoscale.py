@@ -6,9 +6,9 @@ import math
 
 from msgspec.structs import replace
 
-from swarmpy.model import autoscale
 from swarmpy.model.commands import AutoscaleService, Result
 from swarmpy.model.errors import InvalidArgument, NotFound, OutOfSequence
+from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas

@@ -6,15 +6,16 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from swarmpy.model import addressing
 from swarmpy.model.commands import AddPools, InitCluster, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
-from swarmpy.plan import ca_rotation, features
+from swarmpy.plan import features
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState

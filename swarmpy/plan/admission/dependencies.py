@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model import dependencies
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.dependencies.conditions import conditions_of, describe, mismatch

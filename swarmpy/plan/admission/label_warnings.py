@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from difflib import get_close_matches
 
-from swarmpy.model import devices, images
+from swarmpy.model import images
+from swarmpy.model.labels import devices
+from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.objects import Service
-from swarmpy.model.service_labels import LABELS, PREFIX
 from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network.draining import DRAIN_LABEL
 from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 
 from msgspec.structs import replace
 
-from swarmpy.model import addressing, ids
+from swarmpy.model import ids
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import (
     AlreadyExists,
@@ -23,7 +23,8 @@ from swarmpy.model.errors import (
 )
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.network_tables import ESP_OVERHEAD
+from swarmpy.model.network import addressing
+from swarmpy.model.network.tables import ESP_OVERHEAD
 from swarmpy.model.objects import Cluster, Network, Node, Subnet, Task
 from swarmpy.model.specs import (
     MTU_OPTION,
@@ -38,7 +39,7 @@ from swarmpy.model.specs.network import REMOVED_KEY
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_conflicts, tables
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 

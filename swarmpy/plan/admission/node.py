@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.model import addressing
 from swarmpy.model.commands import (
     DaemonStopping,
     JoinNode,
@@ -21,13 +20,17 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import ca_rotation, devices, duplicates, features, host_usage
+from swarmpy.plan import devices, features
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
-from swarmpy.plan.liveness import RESTART_GRACE, extended_timeout
+from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.network import host_usage
+from swarmpy.plan.nodes import duplicates
+from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 

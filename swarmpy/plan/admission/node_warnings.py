@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import Availability, Role, TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan.nodes import availability
+from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity, constraints
 from swarmpy.plan.volumes.notes import departure_warnings

@@ -8,7 +8,7 @@ from swarmpy.model.commands import RestartService, Result, RunJob, UpdateService
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.admission import schedule
+from swarmpy.plan.admission import cron as schedule
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.state.changes import Change, Put

@@ -24,12 +24,13 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan import references
-from swarmpy.plan.admission import autoscale, dependencies, images, placement, schedule, validate
+from swarmpy.plan.admission import autoscale, dependencies, images, placement, validate
+from swarmpy.plan.admission import cron as schedule
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.dependencies import holds
+from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from swarmpy.model.commands import AttachContainer, DetachContainer, Result
 from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.objects import Attachment, StandaloneContainer
-from swarmpy.plan import references
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import addresses
+from swarmpy.plan.lookup import references
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 

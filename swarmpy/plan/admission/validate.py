@@ -11,9 +11,11 @@ import re
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.model import addressing, devices, service_labels
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
+from swarmpy.model.labels import devices
+from swarmpy.model.labels import registry as service_labels
 from swarmpy.model.limits import MAX_PORTS, MAX_REPLICAS
+from swarmpy.model.network import addressing
 from swarmpy.model.specs import (
     ContainerSpec,
     EndpointSpec,

@@ -13,9 +13,9 @@ from heapq import heapify, heappop, heappush
 
 from msgspec.structs import replace
 
-from swarmpy.model import addressing
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import (
     AnyObject,
     Attachment,

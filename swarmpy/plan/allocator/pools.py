@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from msgspec.structs import replace
 
 from swarmpy.model import ids
-from swarmpy.model.addressing import AnyNetwork, overlaps, parse, strip_prefix
+from swarmpy.model.network.addressing import AnyNetwork, overlaps, parse, strip_prefix
 from swarmpy.model.objects import Subnet
 
 MIN_VNI, MAX_VNI = 4096, 2**24 - 1

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import asdict, replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.network_tables import encrypted_port
+from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import AllocatedPort, Service
 from swarmpy.model.specs import Port
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT

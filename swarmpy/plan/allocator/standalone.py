@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.liveness import ORPHAN_TIMEOUT
+from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Delete
 from swarmpy.state.snapshot import ClusterState

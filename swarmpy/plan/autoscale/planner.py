@@ -9,12 +9,12 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from swarmpy.model.autoscale import Policy
 from swarmpy.model.commands import AutoscaleService
+from swarmpy.model.labels.autoscale import Policy
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import AutoscaleStatus, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.model.usage import Sample, Usage
+from swarmpy.model.streams.usage import Sample, Usage
 from swarmpy.plan.autoscale.policy import NANO_CPUS_PER_CORE, TOLERANCE, Target, targets
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.orchestrator.update import PAUSED_STATES

@@ -8,8 +8,8 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from swarmpy.model import autoscale
-from swarmpy.model.autoscale import Policy
+from swarmpy.model.labels import autoscale
+from swarmpy.model.labels.autoscale import Policy
 from swarmpy.model.objects import AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec
 

@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from swarmpy.model import dependencies, schedule
-from swarmpy.model.dependencies import COMPLETED, HEALTHY, STARTED
+from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels import dependencies
+from swarmpy.model.labels.dependencies import COMPLETED, HEALTHY, STARTED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
-from swarmpy.plan.failures import find_failing
+from swarmpy.plan.diagnostics.failures import find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update import PAUSED_STATES

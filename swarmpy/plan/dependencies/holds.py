@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model import dependencies
+from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas

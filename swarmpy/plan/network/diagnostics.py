@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from swarmpy.model.dataplane import L2Endpoint
-from swarmpy.model.diagnostics import Finding, NodeReport, UnderlayPath
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
-from swarmpy.model.network_tables import NetworkTable, digest
+from swarmpy.model.network.dataplane import L2Endpoint
+from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath
+from swarmpy.model.network.tables import NetworkTable, digest
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.network import host_conflicts, tables

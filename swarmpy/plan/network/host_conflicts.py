@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from swarmpy.model import addressing
-from swarmpy.model.host_usage import HostPort, HostUsage
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network import addressing
+from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.model.objects import Network, Node, Service
 from swarmpy.model.specs import Port
-from swarmpy.plan import host_usage
 from swarmpy.plan.allocator import pools
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.network import host_usage
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.modes.global_ import ineligible_reason
 from swarmpy.state.snapshot import ClusterState
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.gotemplate.errors import TemplateError
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
-from swarmpy.model.network_tables import (
+from swarmpy.model.network import addressing
+from swarmpy.model.network.tables import (
     ESP_OVERHEAD,
     Endpoint,
     IngressNode,

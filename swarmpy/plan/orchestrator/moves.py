@@ -10,11 +10,11 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.model.durations import parse_duration
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.nodes import is_reachable, is_usable
+from swarmpy.model.syntax.durations import parse_duration
+from swarmpy.plan.nodes.status import is_reachable, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.state.snapshot import ClusterState
 

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.cron.runs import is_idle
 from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
-from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.state.snapshot import ClusterState
 
 

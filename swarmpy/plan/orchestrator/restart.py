@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
-from swarmpy.plan.nodes import is_active, is_usable
+from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible

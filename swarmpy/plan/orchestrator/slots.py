@@ -17,7 +17,7 @@ from swarmpy.model import ids
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, template_view
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.state.snapshot import ClusterState
 

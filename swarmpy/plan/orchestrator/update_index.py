@@ -13,7 +13,7 @@ from math import inf
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.nodes import is_active, is_usable
+from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible
 from swarmpy.plan.orchestrator.moves import is_unfinished_move

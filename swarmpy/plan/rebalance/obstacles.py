@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from swarmpy.model.devices import Request, request_of
-from swarmpy.model.image_volumes import ImageVolumes
+from swarmpy.model.labels.devices import Request, request_of
+from swarmpy.model.labels.rebalance import SKIP_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.rebalance import SKIP_LABEL
 from swarmpy.model.specs import Mount
-from swarmpy.plan.nodes import availability, is_active
+from swarmpy.model.streams.image_volumes import ImageVolumes
+from swarmpy.plan.nodes.status import availability, is_active
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task
 from swarmpy.plan.orchestrator.update import PAUSED_STATES

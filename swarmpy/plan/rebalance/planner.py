@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.commands import RebalanceServices
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.image_volumes import ImageVolumes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import RebalanceMove, RebalanceStatus, Service, Task
+from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.orchestrator.slots import service_slots, spec_parts
 from swarmpy.plan.rebalance import obstacles

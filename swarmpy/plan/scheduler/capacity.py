@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes import is_active, is_reachable
+from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.scheduler.filters import (
     FILTERS,
     build_node_info,

@@ -11,7 +11,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resourc
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes import availability
+from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.scheduler.filters import (

@@ -11,13 +11,13 @@ from functools import lru_cache
 
 import msgspec
 
-from swarmpy.model.devices import NOTHING, Request, request_of
+from swarmpy.model.labels.devices import NOTHING, Request, request_of
 from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
 from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
-from swarmpy.plan.nodes import availability
+from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.scheduler import constraints
 
 HostPort = tuple[str, int]

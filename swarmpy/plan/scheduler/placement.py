@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes import is_usable
+from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes import availability, is_active, is_reachable, is_usable
+from swarmpy.plan.nodes.status import availability, is_active, is_reachable, is_usable
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,

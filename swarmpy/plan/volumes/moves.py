@@ -10,7 +10,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Network
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import MESSAGE_PENDING_ALLOCATION

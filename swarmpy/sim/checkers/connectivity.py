@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.adapters.overlay.naming import namespace_name
-from swarmpy.model import addressing
-from swarmpy.model.dataplane import DnsQuery
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network import addressing
+from swarmpy.model.network.dataplane import DnsQuery
 from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import Port
 from swarmpy.plan.agent.tasks import readiness

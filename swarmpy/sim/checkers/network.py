@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks import readiness

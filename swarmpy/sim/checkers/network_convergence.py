@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.network.local_tables import (
     SandboxTables,

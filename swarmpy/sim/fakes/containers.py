@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import ObservedContainer
 
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from swarmpy.model.usage import Counters
+from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import ContainerPorts, EngineError, EngineEvent, LogFrame, LogQuery, ObservedContainer
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd

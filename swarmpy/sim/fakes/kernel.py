@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.naming import namespace_name
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
 from swarmpy.ports.network import ResolveFunc
 from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec

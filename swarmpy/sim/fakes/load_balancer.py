@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from swarmpy.model import codec
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.ports import MeshTable, NetworkError, SandboxTable
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace

@@ -14,7 +14,7 @@ from swarmpy.adapters.linux.netns import NETNS_DIR
 from swarmpy.adapters.overlay import errors, naming
 from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.naming import NamespaceIdentity, container_end_name, namespace_name, port_name
-from swarmpy.model.network_tables import derive_mac
+from swarmpy.model.network.tables import derive_mac
 from swarmpy.ports import Link, Neighbor, ObservedLink, VethPort
 from swarmpy.sim.fakes.netstack import Bridge, BridgePort, Namespace, Netstack, VxlanDevice, raise_errno
 

@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections.abc import Iterable, Mapping
 
-from swarmpy.model.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.model.volume_streams import LocalVolume, VolumeContainer
+from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import MAX_CHUNK_BYTES, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container

@@ -16,8 +16,8 @@ from swarmpy.model.commands import AnyCommand, Result, UpdateService
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan import liveness
 from swarmpy.plan.admission import service
+from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
 from swarmpy.sim.mutants import membership, network, updates

@@ -14,7 +14,7 @@ from swarmpy.manager.manager import Manager
 from swarmpy.node import raft_member
 from swarmpy.node.member import ClusterMember
 from swarmpy.plan.agent.tasks import model as n
-from swarmpy.plan.nodes import is_reachable
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import moves, promotion, reaper, restart, restart_policy
 from swarmpy.sim.mutants.base import Patch, bug
 

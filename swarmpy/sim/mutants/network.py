@@ -12,9 +12,9 @@ from swarmpy.agent.network.links import apply_forwarding
 from swarmpy.agent.network.pending_endpoints import PendingEndpoints
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network import addressing
 from swarmpy.plan.agent.network import local_tables, reconcile
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import addresses, ports

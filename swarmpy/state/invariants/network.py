@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import pairwise
 
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Network, StandaloneContainer, Task
 from swarmpy.state.snapshot import ClusterState
 

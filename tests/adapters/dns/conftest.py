@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.dns.upstream import Forwarder
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 from tests.adapters.dns.servers import OWN_NETNS, PORT, Table, address
 
 

@@ -16,7 +16,7 @@ import dns.message
 import dns.rdata
 import dns.rdatatype
 
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 
 PORT = 5300
 OWN_NETNS = "/proc/self/ns/net"

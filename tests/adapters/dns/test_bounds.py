@@ -14,7 +14,7 @@ import pytest
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.adapters.dns.cache import ClientRateLimiter, ResponseCache
 from swarmpy.adapters.dns.resolver import LocalReply
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, texts
 
 WEB = dns.message.make_query("web", "A", id=7).to_wire()

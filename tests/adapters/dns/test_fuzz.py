@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmpy.adapters.dns import packets, resolver
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 
 ANSWERS = {
     "web": DnsAnswer(addresses=tuple(f"10.0.0.{number}" for number in range(40))),

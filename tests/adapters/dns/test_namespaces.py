@@ -16,7 +16,7 @@ import pytest
 
 from swarmpy.adapters.dns import NetworkDnsServers, sockets
 from swarmpy.adapters.dns.sockets import namespace_id
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 from swarmpy.ports.network import NetworkError
 from tests.adapters.dns.servers import OWN_NETNS, PORT, Table, address, ask, texts
 

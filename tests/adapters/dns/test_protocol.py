@@ -14,7 +14,7 @@ import dns.opcode
 import dns.rcode
 import pytest
 
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, exchange, texts
 
 

@@ -28,8 +28,8 @@ from swarmpy.adapters.dns.sockets import ListenSockets, bind_sockets
 from swarmpy.adapters.dns.standby import StandbyServer
 from swarmpy.agent import journal
 from swarmpy.model import codec
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
-from swarmpy.model.network_tables import NetworkTable, ServiceEntry
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.tables import NetworkTable, ServiceEntry
 from tests.adapters.dns.servers import OWN_NETNS, PORT, address, ask, texts
 
 DAEMON, STANDIN, LATER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
@@ -329,7 +329,7 @@ import asyncio, sys
 from pathlib import Path
 from swarmpy import dns_standby
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 
 folder, port, where, text, version = sys.argv[1:]
 

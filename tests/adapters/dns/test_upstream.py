@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.adapters.dns.upstream import Forwarder, ResolvConf
-from swarmpy.model.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import DnsAnswer
 from tests.adapters.dns.servers import (
     OWN_NETNS,
     PORT,

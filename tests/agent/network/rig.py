@@ -9,7 +9,7 @@ from typing import Any
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
-from swarmpy.model.network_tables import Endpoint, IngressNode, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.model.network.tables import Endpoint, IngressNode, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.kernel import Kernel
 from swarmpy.sim.runtime.loop import Process, SimLoop

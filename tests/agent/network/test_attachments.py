@@ -13,7 +13,7 @@ import pytest
 from swarmpy.adapters.overlay.naming import namespace_name
 from swarmpy.model import messages as m
 from swarmpy.model.commands import AttachContainer, DetachContainer
-from swarmpy.model.network_tables import Endpoint, NetworkTable, compute_delta
+from swarmpy.model.network.tables import Endpoint, NetworkTable, compute_delta
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.ports import Body, EngineError, ObservedContainer, RemoteError, TransportError

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from swarmpy.agent.network.diagnostics import SMALL_PACKET_BYTES, NodeDiagnostics
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.model import codec
-from swarmpy.model.dataplane import L2Endpoint
-from swarmpy.model.diagnostics import NodeReport
-from swarmpy.model.host_usage import HostUsage
 from swarmpy.model.messages import DiagnoseRequest
-from swarmpy.model.network_tables import digest
+from swarmpy.model.network.dataplane import L2Endpoint
+from swarmpy.model.network.diagnostics import NodeReport
+from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.tables import digest
 from swarmpy.ports import NetworkError, TransportError
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy

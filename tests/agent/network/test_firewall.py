@@ -12,7 +12,7 @@ from swarmpy.agent import journal
 from swarmpy.agent.network.reconciler import VERIFY_INTERVAL, NetworkReconciler
 from swarmpy.agent.tasks.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.model.objects import NetworkKey
 from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
 from swarmpy.ports.network import ResolveFunc

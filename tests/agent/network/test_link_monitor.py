@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.network_tables import Endpoint, NetworkTable
+from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.model.objects import Attachment
 from swarmpy.ports import ObservedContainer
 from swarmpy.sim.fakes.engine import SimEngine

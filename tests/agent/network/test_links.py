@@ -12,8 +12,8 @@ from msgspec.structs import replace as with_
 from swarmpy.agent.network import firewall
 from swarmpy.agent.network.endpoints import AgentEndpointHandler
 from swarmpy.agent.network.links import apply_forwarding
-from swarmpy.model.dataplane import FirewallTable, IpsecTable, Neighbor, ObservedLink, VethPort
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.dataplane import FirewallTable, IpsecTable, Neighbor, ObservedLink, VethPort
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network.reconcile import UpdateForwarding
 from swarmpy.ports import EndpointRequest, NetworkError, NetworkPorts
 from swarmpy.sim.fakes.overlay import SimOverlay

@@ -7,8 +7,8 @@ import asyncio
 from msgspec.structs import replace as with_
 
 from swarmpy.adapters.overlay.naming import namespace_name
-from swarmpy.model.dataplane import MeshTable
-from swarmpy.model.network_tables import PublishedPort
+from swarmpy.model.network.dataplane import MeshTable
+from swarmpy.model.network.tables import PublishedPort
 from swarmpy.sim.fakes.load_balancer import SimMesh
 from tests.agent.network.rig import INGRESS_NODES, NetworkRig, table, wait_until
 

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace as with_
 
 from swarmpy.agent.network.probes import PeerMonitor
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network.probes import PORT, PROBE_INTERVAL
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy

@@ -10,10 +10,10 @@ import msgspec
 
 from swarmpy.agent.network.reconciler import VERIFY_INTERVAL
 from swarmpy.agent.tasks.observed import Sandbox
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery, Link, SandboxTable, VethPort
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, NetworkUpdates
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery, Link, SandboxTable, VethPort
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.reconcile import NetworkState
 from swarmpy.plan.agent.tasks.reconcile import adopt

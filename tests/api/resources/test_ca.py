@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import ConfirmRotation
 from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
-from swarmpy.plan import ca_rotation
+from swarmpy.plan.cluster import ca_rotation
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import START

@@ -3,7 +3,7 @@
 import asyncio
 import json
 
-from swarmpy.model import dependencies
+from swarmpy.model.labels import dependencies
 from swarmpy.plan.stack import NAMESPACE_LABEL
 
 

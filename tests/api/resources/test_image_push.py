@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from swarmpy import image_transfer
 from swarmpy.adapters.images.archive import unpack
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.api.context import shielded
@@ -21,6 +20,7 @@ from swarmpy.api.images.push import Push
 from swarmpy.model.lifecycle import Role
 from swarmpy.ports.images import ImagePorts
 from swarmpy.state.changes import Put
+from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import export
 from tests.plan.harness import make_node
 from tests.plan.test_images import Cluster

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from swarmpy.model.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.errors import Unavailable
-from swarmpy.model.network_tables import digest
+from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus
+from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import tables
 from swarmpy.ports import Diagnosis
 from tests.api.conftest import SPEC, Rig

@@ -10,8 +10,8 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.host_usage import HostPort, HostUsage
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.model.objects import TaskStatus, UpdateStatus
 from swarmpy.state.changes import Put
 from swarmpy.state.serialization import load, save

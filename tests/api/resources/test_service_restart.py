@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from swarmpy.model.commands import RestartService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import TaskStatus
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Put
 from tests.api.conftest import SPEC, Rig
 

@@ -8,10 +8,10 @@ import shlex
 
 import pytest
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.outcome import OutcomeReporter
 from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress
 from swarmpy.cli.format.task_logs import last_log_lines
+from swarmpy.client.api import Client
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 from tests.cli.test_same_as_docker import FULL

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.logs import parse_since, read_frames
 from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 from tests.cli.conftest import Run, start
 from tests.cli.fake_cluster import NODE_X
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon, Handler
@@ -218,7 +218,7 @@ def test_logs_follow_is_unbuffered_and_exits_quietly_on_interrupt(
 def test_logs_follow_has_no_idle_timeout(
     daemon: FakeDaemon, env: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
+    monkeypatch.setattr("swarmpy.client.api.REQUEST_TIMEOUT", 0.2)
     daemon.cluster.create({"Name": "a", "TaskTemplate": {"ContainerSpec": {"TTY": False}}})
     daemon.cluster.logs = [(1, b"first line\n")]
     daemon.hold_streams = threading.Event()
@@ -230,7 +230,7 @@ def test_logs_follow_has_no_idle_timeout(
 
 def test_leave_uses_longer_timeout(daemon: FakeDaemon, swarmpy: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Leaving waits for containers to stop, so the normal timeout would report a false failure."""
-    monkeypatch.setattr("swarmpy.cli.client.REQUEST_TIMEOUT", 0.2)
+    monkeypatch.setattr("swarmpy.client.api.REQUEST_TIMEOUT", 0.2)
     serve = Handler.serve_swarm
 
     def slow(self: Handler, *request: Any) -> tuple[int, Any]:

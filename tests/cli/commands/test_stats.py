@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.system import stats
 from swarmpy.cli.main import main
+from swarmpy.client.api import ApiError, Client
 
 SAMPLE = {
     "task": "t" * 25, "service_name": "web", "node": "n" * 25, "node_name": "w\x1b1", "cpu_percent": 12.5,

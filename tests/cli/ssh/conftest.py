@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.ssh import tunnel
+from swarmpy.client.ssh import tunnel
 from tests.cli.ssh.server import Ssh
 
 

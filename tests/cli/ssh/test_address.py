@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.cli.ssh.address import SshAddress, parse_address
+from swarmpy.client.ssh.address import SshAddress, parse_address
 
 
 @pytest.mark.parametrize(

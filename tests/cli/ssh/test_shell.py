@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.cli.ssh.address import SshAddress
 from swarmpy.cli.ssh.shell import root_shell
+from swarmpy.client.ssh.address import SshAddress
 from tests.cli.ssh.server import PRIVATE_RUN, Ssh, write_script
 from tests.e2e.cluster import wait_until
 from tests.plugins.prerequisites import missing_programs

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.client import Client, DaemonUnreachableError
-from swarmpy.cli.ssh import tunnel
-from swarmpy.cli.ssh.multiplexer import WINDOW
+from swarmpy.client.api import Client, DaemonUnreachableError
+from swarmpy.client.ssh import tunnel
+from swarmpy.client.ssh.multiplexer import WINDOW
 from tests.cli.conftest import Run, start
 from tests.cli.fake_swarm_daemon import FakeDaemon
 from tests.cli.ssh.server import SWARMPY, Ssh, write_script

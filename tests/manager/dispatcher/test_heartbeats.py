@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model import messages as m
 from swarmpy.model.commands import JoinNode, ObserveNode
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.plan.liveness import down_timeout
+from swarmpy.plan.nodes.liveness import down_timeout
 from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, receive
 
 __all__ = ["cluster"]

@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from swarmpy.model import addressing
 from swarmpy.model.commands import (
     AddPools,
     CreateNetwork,
@@ -30,6 +29,7 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import (
     Attachment,
     Cluster,

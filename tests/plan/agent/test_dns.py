@@ -7,10 +7,10 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.objects import Attachment
 from swarmpy.plan.agent.network.dns import TTL, Resolver, upstreams
 

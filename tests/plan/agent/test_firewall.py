@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
-from swarmpy.model.dataplane import FirewallTable, IpsecKey, IpsecTable
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.dataplane import FirewallTable, IpsecKey, IpsecTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import NetworkKey
 from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarmpy.model.dataplane import HostBinding
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.plan.agent.network.host_ports import to_flush
 
 OLD = HostBinding("udp", "", 514, 5140, "/netns/old")

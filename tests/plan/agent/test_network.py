@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
-from swarmpy.model.dataplane import ObservedLink, SandboxTable, VethPort, VirtualService
-from swarmpy.model.network_tables import (
+from swarmpy.model.network.dataplane import ObservedLink, SandboxTable, VethPort, VirtualService
+from swarmpy.model.network.tables import (
     Endpoint,
     IngressNode,
     NetworkTable,

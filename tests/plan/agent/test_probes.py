@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import dns, local_tables, probes
 from swarmpy.plan.agent.network.probes import (
     FAST_PROBE_INTERVAL,

@@ -7,13 +7,13 @@ from dataclasses import replace as replace_plan
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model import addressing
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import reconcile
+from swarmpy.model.network import addressing
 from swarmpy.plan.agent.network.endpoints import local_networks
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import MESSAGE_PENDING_ALLOCATION
 from swarmpy.plan.network import tables
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Put
 from swarmpy.state.invariants import check_transition
 from tests.plan.harness import PlanHarness, make_node, spec

@@ -6,7 +6,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.liveness import ORPHAN_TIMEOUT
+from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
 from tests.plan.harness import PlanHarness, make_node, spec
 
 PUBLISHED = {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}

@@ -7,7 +7,7 @@ import pytest
 from swarmpy.model.commands import AttachContainer, DetachContainer, LeaveCluster, RemoveNetwork
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.network_tables import Endpoint, NetworkTable
+from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import attachments as p

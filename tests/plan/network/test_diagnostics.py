@@ -6,7 +6,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.diagnostics import (
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.network.diagnostics import (
     Finding,
     NetworkProblem,
     NodeReport,
@@ -14,9 +15,8 @@ from swarmpy.model.diagnostics import (
     RepairRecord,
     UnderlayPath,
 )
-from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.network_tables import digest
-from swarmpy.plan.explain import explain
+from swarmpy.model.network.tables import digest
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, tables
 from swarmpy.plan.network.diagnostics import DiagnosticInput
 from swarmpy.state.changes import Delete, Put

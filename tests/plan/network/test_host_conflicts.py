@@ -8,12 +8,19 @@ from typing import Any
 import pytest
 
 from swarmpy.model.commands import CreateNetwork, CreateService, InitCluster, ObserveNode, UpdateService
-from swarmpy.model.diagnostics import NodeReport
-from swarmpy.model.host_usage import MAX_PORTS, MAX_ROUTES, HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.network.diagnostics import NodeReport
+from swarmpy.model.network.host_usage import (
+    MAX_PORTS,
+    MAX_ROUTES,
+    HostAddress,
+    HostPort,
+    HostRoute,
+    HostUsage,
+)
 from swarmpy.model.objects import NodeDescription
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, host_conflicts
 from swarmpy.state.snapshot import ClusterState
 from tests.plan.harness import START, PlanHarness, make_cluster, make_node, spec

@@ -6,8 +6,9 @@ import json
 
 import pytest
 
-from swarmpy.model import addressing, codec
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model import codec
+from swarmpy.model.network import addressing
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import AllocatedPort
 from swarmpy.plan.agent.network import local_tables
 from swarmpy.plan.network import tables

@@ -8,11 +8,11 @@ import pytest
 
 from swarmpy.model.commands import UpdateNode
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission import node as admission
-from swarmpy.plan.drain_progress import departures
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
 
 ORDERS = ("stop-first", "start-first")

@@ -7,10 +7,10 @@ import pytest
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator.progress import compute_progress, has_exhausted_restarts
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.invariants import check
 from tests.plan.harness import PlanHarness, make_node, spec
 

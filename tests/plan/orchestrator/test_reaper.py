@@ -6,8 +6,8 @@ import pytest
 
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission import service as admission
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_cluster, make_node, spec
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import reconcile
 from swarmpy.plan.orchestrator.modes.replicated import MAX_SLOTS_PER_PLAN
 from swarmpy.plan.orchestrator.slots import spec_parts
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from tests.plan.harness import PlanHarness, make_node, spec
 

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.explain import explain
-from swarmpy.plan.liveness import ORPHAN_TIMEOUT
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.draining import DRAIN_LABEL, needs_drain
+from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 

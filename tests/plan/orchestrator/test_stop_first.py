@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 from tests.plan.orchestrator.test_drainer import checked_planner, run_to_the_end, starting
 

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.orchestrator import update
-from swarmpy.plan.reconcile import Planner
+from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.types import Plan
 from tests.plan.harness import PlanHarness, make_node, spec
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler.placement import REASON_UPDATE_INTERVAL
 from swarmpy.state.changes import Change, Put
 from tests.plan.harness import PlanHarness, make_node, spec

@@ -8,8 +8,8 @@ from swarmpy.agent.description import describe_node
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
-from swarmpy.plan import reconcile
 from swarmpy.plan.agent.tasks.container import create_body
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.template import NodeContext
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.state.changes import Put

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Resource, Service
-from swarmpy.plan import reconcile
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler import placement, ranking
 from swarmpy.plan.scheduler.constraints import lookup
 from swarmpy.plan.scheduler.filters import build_node_info, first_failing_filter, task_requirements
@@ -388,7 +388,7 @@ def test_placement_matches_reference_scheduler(crowd):
         return decided
 
     stage = PlanHarness(*nodes, history=20)
-    from swarmpy.plan import reconcile
+    from swarmpy.plan.pipeline import reconcile
 
     def planner(now, state):
         steps = tuple(

@@ -7,8 +7,8 @@ from typing import Any
 
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan import reconcile
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volumes.affinity import LABEL
 from swarmpy.state.invariants import check, check_transition
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec

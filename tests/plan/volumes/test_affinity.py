@@ -9,7 +9,7 @@ from swarmpy.api.resources.events import diff_events
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.volumes.affinity import LABEL
 from swarmpy.state.changes import Put
 from tests.plan.harness import GIB, make_node, spec

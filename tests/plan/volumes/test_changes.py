@@ -5,7 +5,7 @@ import pytest
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes import drain_moves
 from swarmpy.plan.volumes.records import MAX_REMOVED_SERVICES

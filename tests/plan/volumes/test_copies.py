@@ -5,7 +5,7 @@ import pytest
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.volumes import check_move, services_needing
 from swarmpy.plan.volumes.copies import occupied_message
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful

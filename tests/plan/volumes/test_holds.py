@@ -5,7 +5,7 @@ import pytest
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.explain import explain
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.volumes import check_move, drain_moves, is_quiesced
 from tests.plan.harness import GIB, spec
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful

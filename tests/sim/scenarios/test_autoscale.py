@@ -6,8 +6,8 @@ import logging
 
 import pytest
 
-from swarmpy.model import autoscale
 from swarmpy.model.commands import CreateService
+from swarmpy.model.labels import autoscale
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness
 
@@ -19,7 +19,7 @@ WINDOW = 60
 def test_new_leader_keeps_the_count_and_waits_a_whole_window(seed, caplog):
     context = ClusterHarness(managers=3, workers=2, seed=seed)
     caplog.set_level(logging.INFO, "swarmpy.audit")
-    caplog.set_level(logging.INFO, "swarmpy.manager.autoscaler")
+    caplog.set_level(logging.INFO, "swarmpy.manager.autoscale")
     spec = json.loads(
         service_spec("web", replicas=1, image="web:1", mark="1", constraints=("node.role==worker",))
     )

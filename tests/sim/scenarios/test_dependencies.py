@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from swarmpy.model import dependencies
 from swarmpy.model.commands import CreateService, UpdateService
+from swarmpy.model.labels import dependencies
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness

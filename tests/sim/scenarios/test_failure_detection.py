@@ -12,7 +12,7 @@ import pytest
 from swarmpy.adapters.raft import RaftLog
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.liveness import RESTART_GRACE
+from swarmpy.plan.nodes.liveness import RESTART_GRACE
 from swarmpy.sim.faults.base import _find_leader, take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
 from tests.sim.scenarios.test_membership import run_scenario, running_tasks, until

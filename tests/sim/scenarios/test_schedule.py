@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from swarmpy.model import schedule
 from swarmpy.model.commands import CreateService
+from swarmpy.model.labels import cron as schedule
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness

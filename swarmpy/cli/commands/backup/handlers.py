@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import nullcontext
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.backup.passphrase import passphrase_header
 from swarmpy.cli.commands.swarm.handlers import (
     connect_or_start_daemon,
@@ -21,6 +20,7 @@ from swarmpy.cli.format.human import format_bytes, go_duration, time_ago
 from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 
 SECOND = 1_000_000_000
 _CHECKSUM_BYTES = 32

@@ -12,11 +12,11 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
-from swarmpy.cli.client import REQUEST_TIMEOUT
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.cli.ssh import command as ssh
-from swarmpy.cli.ssh.address import SshAddress, parse_address
-from swarmpy.unixhttp import UnixHTTPConnection
+from swarmpy.client.api import REQUEST_TIMEOUT
+from swarmpy.client.ssh import command as ssh
+from swarmpy.client.ssh.address import SshAddress, parse_address
+from swarmpy.client.unixhttp import UnixHTTPConnection
 
 MAX_RESPONSE_BYTES = 1 << 30
 

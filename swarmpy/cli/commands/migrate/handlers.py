@@ -6,12 +6,12 @@ import shlex
 from pathlib import Path
 
 from swarmpy import compose
-from swarmpy.cli.client import path_segment
 from swarmpy.cli.commands.migrate.directory import new_directory, write_file
 from swarmpy.cli.commands.migrate.docker_host import DockerHost, connect
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import path_segment
 from swarmpy.compose.export import Export, Source, export
 from swarmpy.compose.export.source import attachments
 

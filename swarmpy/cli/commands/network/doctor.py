@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 
 
 def doctor(parsed: ParsedArgs) -> int:

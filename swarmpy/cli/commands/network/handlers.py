@@ -10,11 +10,11 @@ import re
 import sys
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.format.human import format_timestamp, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.client.api import ApiError, Client, filter_query, path_segment
 
 _HEADERS = {
     "ID": "NETWORK ID",

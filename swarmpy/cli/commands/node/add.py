@@ -11,15 +11,15 @@ from contextlib import suppress
 from typing import Any
 
 from swarmpy import __version__
-from swarmpy.cli.client import DEFAULT_HOST, ApiError, Client, path_segment
 from swarmpy.cli.commands.node.handlers import add_labels, fetch_node
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
-from swarmpy.cli.ssh.address import SshAddress, parse_address
 from swarmpy.cli.ssh.shell import RemoteShell, root_shell
+from swarmpy.client.api import DEFAULT_HOST, ApiError, Client, path_segment
+from swarmpy.client.ssh.address import SshAddress, parse_address
 from swarmpy.host import wheel
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DOCKER_SWARM_STATE, STATE_DIR

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, filter_query, path_segment
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.client.api import ApiError, Client, filter_query, path_segment
 
 _WRITE_ATTEMPTS = 5
 _HEADERS = {
@@ -188,7 +188,7 @@ def update(parsed: ParsedArgs) -> int:
     """Change a node's availability, role or labels."""
     client = Client(parsed.host)
     if parsed.get_bool("move-volumes"):
-        from swarmpy.cli.commands.volume.transfer import move_all
+        from swarmpy.cli.commands.volumes.transfer import move_all
 
         node = _updated_node(client, parsed)
         if node["Spec"].get("Availability") != "drain":

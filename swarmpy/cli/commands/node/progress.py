@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.service.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import ApiError, Client
 
 MAX_UNAVAILABLE_POLLS = 5
 """Consecutive polls that may find no leader. The daemon itself waits for one before it fails a poll."""

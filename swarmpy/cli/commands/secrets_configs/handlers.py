@@ -7,11 +7,11 @@ import sys
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.client import Client, filter_query, path_segment
 from swarmpy.cli.format.human import escape_control, format_timestamp, natural_sort_key, time_ago
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
+from swarmpy.client.api import Client, filter_query, path_segment
 from swarmpy.model.limits import MAX_FILE_BYTES
 
 _HEADERS = {

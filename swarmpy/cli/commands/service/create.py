@@ -6,7 +6,6 @@ import os
 from collections.abc import Iterable
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.devices import apply_device_flags
 from swarmpy.cli.commands.service.flags import create_flags
 from swarmpy.cli.commands.service.label_flags import apply_label_flags
@@ -16,7 +15,8 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
-from swarmpy.model.grammar import merge_capabilities
+from swarmpy.client.api import Client
+from swarmpy.model.syntax.grammar import merge_capabilities
 
 HEALTH_FLAGS = (
     "health-cmd",

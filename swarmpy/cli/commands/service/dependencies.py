@@ -11,7 +11,7 @@ STALL_TIMEOUT = 60.0
 
 
 def _parse(text: str) -> dict[str, str]:
-    from swarmpy.model import dependencies
+    from swarmpy.model.labels import dependencies
 
     return dependencies.parse(text)
 
@@ -23,7 +23,7 @@ def apply_dependency_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     """Edit the label. Raises CommandError for the removal of a dependency that the service does not have."""
     if not parsed.has("depends-on", "depends-on-add", "depends-on-rm"):
         return
-    from swarmpy.model import dependencies
+    from swarmpy.model.labels import dependencies
 
     labels = spec["Labels"] = spec.get("Labels") or {}
     conditions = dependencies.from_labels(labels)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.service.spec import Spec, get_field, set_field
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.model import devices
+from swarmpy.model.labels import devices
 
 _LABELS = "TaskTemplate.ContainerSpec.Labels"
 _FLAGS = tuple(name + suffix for name in ("device", "device-cgroup-rule") for suffix in ("", "-add", "-rm"))

@@ -6,7 +6,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import apply_dependency_flags
 from swarmpy.cli.parser.definitions import Flag, FlagType, ParsedArgs
-from swarmpy.model import service_labels
+from swarmpy.model.labels import registry as service_labels
 
 OFF = "none"
 """The flag value that removes the label."""

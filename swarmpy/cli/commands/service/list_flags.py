@@ -6,7 +6,7 @@ from swarmpy.cli.commands.service.dependencies import DEPENDENCIES
 from swarmpy.cli.parser import structured_values
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
-from swarmpy.model.devices import parse_device, parse_rule
+from swarmpy.model.labels.devices import parse_device, parse_rule
 
 _DEVICES = FlagType("list", parse_device, many=True)
 _CGROUP_RULES = FlagType("list", parse_rule, many=True)

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.spec import Spec, get_field
 from swarmpy.cli.parser.definitions import ParsedArgs
-from swarmpy.model.grammar import normalize_capability
+from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _DEFAULT_CAPABILITIES = frozenset(

@@ -15,11 +15,11 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import unquote_plus
 
-from swarmpy.cli.client import ApiError, Client, path_segment
 from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.tasks import NameResolver
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.model.durations import NANOSECONDS, parse_duration
+from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
 FRAME_HEADER = struct.Struct(">BxxxI")
 STDOUT, STDERR, SYSTEM_ERR = 1, 2, 3

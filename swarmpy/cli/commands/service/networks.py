@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client, path_segment
 
 Attachments = list[dict[str, Any]]
 

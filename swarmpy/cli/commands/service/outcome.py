@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.format.human import escape_control
+from swarmpy.client.api import ApiError, Client
 
 Status = dict[str, Any]
 MAX_REPORTED_CAUSES = 5

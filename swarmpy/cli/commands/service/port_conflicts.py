@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 
 
 def publishes_ports(spec: dict[str, Any]) -> bool:

@@ -15,12 +15,12 @@ import unicodedata
 from collections.abc import Callable
 from typing import Any, TextIO
 
-from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
 from swarmpy.cli.format.human import escape_control, escape_message, short_id
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client, path_segment
 
 POLL_INTERVAL = 0.2
 DEFAULT_MONITOR = 5_000_000_000

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 POLL_INTERVAL = 0.3
 LEADER_TIMEOUT = 60.0

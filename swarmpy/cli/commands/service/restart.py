@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, path_segment
 from swarmpy.cli.commands.service.outcome import paused_update_warning
 from swarmpy.cli.commands.service.progress import wait_for_service
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client, path_segment
 
 
 def restart(parsed: ParsedArgs) -> int:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client, filter_query
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client, filter_query
 
 
 def apply_secret_config_flags(client: Client, spec: Spec, parsed: ParsedArgs) -> None:

@@ -9,7 +9,6 @@ import copy
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.client import Client, path_segment
 from swarmpy.cli.commands.service.create import HEALTH_FLAGS, check_generic_resources
 from swarmpy.cli.commands.service.devices import apply_device_flags
 from swarmpy.cli.commands.service.flags import update_flags
@@ -36,7 +35,8 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
-from swarmpy.model.grammar import normalize_capability
+from swarmpy.client.api import Client, path_segment
+from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _GENERIC_RESOURCES = "TaskTemplate.Resources.Reservations.GenericResources"

@@ -6,10 +6,10 @@ from typing import Any
 
 from swarmpy import compose
 from swarmpy.cli import image_registry
-from swarmpy.cli.client import Client
-from swarmpy.cli.commands.image.handlers import IMAGES, push_image
+from swarmpy.cli.commands.images.handlers import IMAGES, push_image
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 from swarmpy.compose import build as sections
 
 PUSHED_LABEL = "io.swarmpy.image"
@@ -19,7 +19,7 @@ Pins = dict[str, tuple[str, Any]]
 
 def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> list[str]:
     """Build the stack's images on the daemon's Engine, and return their names. Raises CommandError."""
-    from swarmpy.cli.commands.image.build import build_all
+    from swarmpy.cli.commands.images.build import build_all
 
     try:
         builds = sections.builds(project.model, name)

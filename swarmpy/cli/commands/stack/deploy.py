@@ -11,7 +11,6 @@ from typing import Any
 
 from swarmpy import compose
 from swarmpy.cli import image_registry
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
     read_conflicts,
@@ -24,6 +23,7 @@ from swarmpy.cli.commands.stack.progress import wait_for_services
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 IMAGE_LABEL = "com.docker.stack.image"
 PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{built_images.PUSHED_LABEL}]"

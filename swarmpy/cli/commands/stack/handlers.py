@@ -8,13 +8,13 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, filter_query
 from swarmpy.cli.commands.service.handlers import print_services
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, RUNNING, STATE_ORDER
 from swarmpy.cli.format.human import escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.tasks import print_tasks
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client, filter_query
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 

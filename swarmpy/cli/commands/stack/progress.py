@@ -12,12 +12,12 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
 
 MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
 """A service fails once one slot has failed this many times over at least this many seconds. Services often

@@ -8,13 +8,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.commands.service.spec import apply_fields
 from swarmpy.cli.commands.swarm.table import CERT_EXPIRY
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 PHASES = {
     "trust": "nodes that trust the new root",

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from swarmpy.cli.client import Client, DaemonUnreachableError, is_remote
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client, DaemonUnreachableError, is_remote
 from swarmpy.host.versions import kernel_problem
 
 DEFAULT_PORT = "2377"

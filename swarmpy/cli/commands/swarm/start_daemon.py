@@ -10,9 +10,9 @@ import os
 import sys
 import time
 
-from swarmpy.cli.client import DEFAULT_HOST, Client, DaemonUnreachableError, socket_path
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import DEFAULT_HOST, Client, DaemonUnreachableError, socket_path
 
 UNIT = "swarmpy.service"
 SYSTEMD_RUN_DIR = "/run/systemd/system"

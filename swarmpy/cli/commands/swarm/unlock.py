@@ -5,10 +5,10 @@ from __future__ import annotations
 import getpass
 import sys
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.swarm.handlers import unlock_instructions, update_query
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 
 MAX_LINE_BYTES = 1024
 ENABLE_HINT = "enable it with `swarmpy swarm update --autolock=true`"

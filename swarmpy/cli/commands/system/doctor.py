@@ -10,7 +10,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.client import (
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import (
     DEFAULT_HOST,
     Client,
     DaemonUnreachableError,
@@ -18,8 +20,6 @@ from swarmpy.cli.client import (
     resolve_host,
     socket_path,
 )
-from swarmpy.cli.format.output import echo
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, STATE_DIR, engine_config
@@ -47,7 +47,7 @@ def doctor(parsed: ParsedArgs) -> int:
 
 def _remote_findings(host: str) -> list[checks.Finding]:
     """Run `swarmpy doctor` on the daemon's machine, since most checks look at the machine itself."""
-    from swarmpy.cli.ssh import address, command
+    from swarmpy.client.ssh import address, command
 
     machine = address.parse_address(host)
     with command.running(machine, command.swarmpy_command(machine, "doctor", "--format", "json")) as ssh:

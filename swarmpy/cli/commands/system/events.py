@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any
 
-from swarmpy.cli.client import Client, filter_query
 from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.model.durations import NANOSECONDS, parse_duration
+from swarmpy.client.api import Client, filter_query
+from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
 Event = dict[str, Any]
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import capitalize, human_duration
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, echo_verbatim
 from swarmpy.cli.format.task_logs import last_log_lines
 from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import Client
 from swarmpy.gotemplate.values import go_json
 
 

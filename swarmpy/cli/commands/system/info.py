@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.format.human import go_duration
 from swarmpy.cli.format.output import echo, echo_verbatim
 from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import Client
 
 
 def info(parsed: ParsedArgs) -> int:

@@ -11,11 +11,11 @@ from importlib import resources
 from pathlib import Path
 
 from swarmpy import __version__
-from swarmpy.cli.client import is_remote
 from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD_RUN_DIR
 from swarmpy.cli.commands.system.doctor import ENGINE_HOST, try_get
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import is_remote
 from swarmpy.host import checks, installation, probe
 from swarmpy.host.changes import Change, InstallError, Run, Write
 from swarmpy.host.installation import API, CONTEXT, DOCKER_SWARM_STATE, STATE_DIR, Machine

@@ -10,10 +10,10 @@ from contextlib import redirect_stdout
 from typing import Any
 from urllib.parse import urlencode
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key, short_id
 from swarmpy.cli.format.output import print_list, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 REFRESH_INTERVAL = 2.0
 """Seconds between the starts of two requests."""

@@ -7,9 +7,9 @@ from collections import defaultdict
 from typing import Any
 
 from swarmpy import __version__
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.format.output import align_columns, echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 Versions = dict[str, Any]
 _TITLES = {"Version": "Version", "PythonVersion": "Python version", "APIVersion": "API version"}

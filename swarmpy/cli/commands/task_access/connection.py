@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any
 
-from swarmpy.cli.client import ApiError, Client, path_segment
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import ApiError, Client, path_segment
 
 CHUNK_BYTES = 1 << 18
 

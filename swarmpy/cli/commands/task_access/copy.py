@@ -13,13 +13,13 @@ from http.client import HTTPException, HTTPResponse
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.task_access import archive
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, request
-from swarmpy.cli.commands.volume.progress import Progress
+from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import format_bytes
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 _GO_DIRECTORY, _GO_SYMLINK = 1 << 31, 1 << 27
 """Bits of Go's FileMode, in which the Engine describes a path."""

@@ -15,10 +15,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 
-from swarmpy.cli.client import Client
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, upgrade
-from swarmpy.cli.commands.volume.transfer import split_frames
+from swarmpy.cli.commands.volumes.transfer import split_frames
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
 
 STDIN, STDOUT, STDERR = 0, 1, 2
 EXIT_TIMEOUT = 5.0

@@ -13,10 +13,10 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 
-from swarmpy.cli.client import ApiError, Client
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, target_path, upgrade
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
 
 REPLACEMENT_TIMEOUT = 30.0
 """Seconds that a new connection waits while no task can be reached."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from swarmpy.model.network_tables import Endpoint, NetworkTable
+from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.model.objects import Attachment
 from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, OPTION_PREFIX
 from swarmpy.plan.network.tables import SHORT_ID_LENGTH

@@ -17,10 +17,10 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from ipaddress import ip_address
 
-from swarmpy.model.addressing import in_subnet
-from swarmpy.model.dataplane import DnsAnswer, DnsQuery
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.network_tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.network.addressing import in_subnet
+from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.specs import template_view
 from swarmpy.plan.allocator.pools import canonical
 

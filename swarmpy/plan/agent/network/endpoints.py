@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarmpy.model.messages import NodeNetwork
-from swarmpy.model.network_tables import NetworkTable, derive_mac
+from swarmpy.model.network.tables import NetworkTable, derive_mac
 from swarmpy.model.objects import Attachment
 from swarmpy.model.specs import network_view, parse_spec
 from swarmpy.plan.agent.network.dns import fallback_servers

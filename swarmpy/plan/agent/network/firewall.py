@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from swarmpy.model.dataplane import FirewallTable, IpsecKey, IpsecTable
-from swarmpy.model.network_tables import NetworkTable, encrypted_port
+from swarmpy.model.network.dataplane import FirewallTable, IpsecKey, IpsecTable
+from swarmpy.model.network.tables import NetworkTable, encrypted_port
 
 
 @dataclass(frozen=True, slots=True)

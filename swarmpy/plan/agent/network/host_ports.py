@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 from dataclasses import replace
 
-from swarmpy.model.dataplane import HostBinding
 from swarmpy.model.messages import AssignedTask
+from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.model.specs import endpoint_view
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from swarmpy.model.dataplane import ObservedLink
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.network.dataplane import ObservedLink
 from swarmpy.plan.agent.tasks.model import LocalTask
 
 RECHECK_DELAY = 1.0

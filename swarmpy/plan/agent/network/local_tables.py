@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 
-from swarmpy.model import addressing
-from swarmpy.model.dataplane import (
+from swarmpy.model.network import addressing
+from swarmpy.model.network.dataplane import (
     Link,
     MeshPort,
     MeshTable,
@@ -19,7 +19,7 @@ from swarmpy.model.dataplane import (
     VethPort,
     VirtualService,
 )
-from swarmpy.model.network_tables import (
+from swarmpy.model.network.tables import (
     Endpoint,
     IngressNode,
     NetworkTable,

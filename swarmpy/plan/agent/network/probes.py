@@ -23,7 +23,7 @@ from math import ceil, inf
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from swarmpy.model.network_tables import ESP_OVERHEAD, Endpoint, NetworkTable
+from swarmpy.model.network.tables import ESP_OVERHEAD, Endpoint, NetworkTable
 
 PORT = 7946
 """UDP port for probes. Swarm uses the same one between nodes, so existing firewalls allow it."""

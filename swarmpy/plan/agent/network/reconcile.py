@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
 
-from swarmpy.model.dataplane import Link, MeshTable, Neighbor, ObservedLink, SandboxTable
-from swarmpy.model.network_tables import NetworkTable
+from swarmpy.model.network.dataplane import Link, MeshTable, Neighbor, ObservedLink, SandboxTable
+from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.plan.agent.network.firewall import SecurityState, SetFirewall, SetIpsec
 from swarmpy.plan.agent.network.local_tables import (

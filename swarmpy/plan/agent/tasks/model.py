@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from swarmpy.model.devices import NOTHING, Request
+from swarmpy.model.labels.devices import NOTHING, Request
 from swarmpy.model.messages import AssignedTask, Payload
 from swarmpy.model.objects import DeviceAccess, TaskStatus
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork

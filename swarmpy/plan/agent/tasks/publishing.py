@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from swarmpy.model import addressing
+from swarmpy.model.network import addressing
 from swarmpy.plan.agent.tasks.container import ContainerError
 
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model.durations import parse_duration
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import SECOND, endpoint_view
+from swarmpy.model.syntax.durations import parse_duration
 
 LABEL = "io.swarmpy.listen-wait"
 """Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from swarmpy.model.devices import Request, request_of
+from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan.nodes import availability, is_usable
+from swarmpy.plan.cron.runs import is_idle
+from swarmpy.plan.nodes.status import availability, is_usable
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
-from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put

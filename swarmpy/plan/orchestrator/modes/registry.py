@@ -10,11 +10,11 @@ from abc import ABC, abstractmethod
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.nodes import is_active
+from swarmpy.plan.cron.runs import is_idle
+from swarmpy.plan.nodes.status import is_active
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import retire
-from swarmpy.plan.schedule.runs import is_idle
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState

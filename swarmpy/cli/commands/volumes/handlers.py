@@ -1,0 +1,101 @@
+"""Handlers for `swarmpy volume ls`, `inspect` and `rm`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key
+from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client, path_segment
+
+VOLUMES = "/swarmpy/v1/volumes"
+REMOVE_TIMEOUT = 3600.0
+"""Seconds to wait for the files of a volume to be deleted."""
+_HEADERS = {
+    "Name": "NAME",
+    "Node": "NODE",
+    "Driver": "DRIVER",
+    "Size": "SIZE",
+    "Status": "STATUS",
+    "Users": "USED BY",
+}
+
+
+def volume_path(name: str) -> str:
+    """Return the API path of a volume."""
+    return f"{VOLUMES}/{path_segment(name)}"
+
+
+def _fetch(parsed: ParsedArgs, **query: str) -> list[dict[str, Any]]:
+    """Return the volumes in display order, and warn of nodes that are missing from them."""
+    reply = Client(parsed.host).get(VOLUMES, node=parsed.get_str("node"), **query)
+    for node in reply["unreachable"]:
+        warn(escape_control(f"Warning: the volumes of node {node['name']} are not listed: {node['error']}"))
+    return sorted(
+        reply["volumes"],
+        key=lambda item: (natural_sort_key(item["name"]), natural_sort_key(item["node"]["name"])),
+    )
+
+
+def _row(volume: dict[str, Any]) -> dict[str, str]:
+    row = {
+        "Name": volume["name"],
+        "Node": volume["node"]["name"],
+        "Driver": volume["driver"],
+        "Size": "N/A" if volume["size"] is None else format_bytes(volume["size"]),
+        "Status": volume["status"],
+        "Users": ", ".join(volume["services"] + volume["containers"]),
+    }
+    return {key: escape_control(value) for key, value in row.items()}
+
+
+def _details(volume: dict[str, Any]) -> dict[str, Any]:
+    """Return a volume with Docker's field names, followed by the cluster's fields in the same style."""
+    return {
+        "CreatedAt": volume["created_at"],
+        "Driver": volume["driver"],
+        "Labels": volume["labels"],
+        "Mountpoint": volume["mountpoint"],
+        "Name": volume["name"],
+        "Node": volume["node"]["name"],
+        "NodeID": volume["node"]["id"],
+        "Size": volume["size"],
+        "Status": volume["status"],
+        "MovedTo": volume["moved_to"],
+        "Services": volume["services"],
+        "Containers": volume["containers"],
+    }
+
+
+def ls(parsed: ParsedArgs) -> int:
+    """List volumes. With --quiet, a name that is on several nodes appears once."""
+    if parsed.get_bool("quiet") and not parsed.get_str("format"):
+        for name in dict.fromkeys(volume["name"] for volume in _fetch(parsed)):
+            echo(escape_control(name))
+        return 0
+    rows = [_row(volume) for volume in _fetch(parsed, size="1")]
+    print_list(rows, _HEADERS, tuple(_HEADERS), format_=parsed.get_str("format"), quiet=False)
+    return 0
+
+
+def inspect(parsed: ParsedArgs) -> int:
+    """Inspect volumes, with one object for each node that has one."""
+    volumes, missing = [], []
+    for name in parsed.args:
+        found = _fetch(parsed, name=name, size="1") if name else []
+        volumes += found
+        if not found:
+            missing.append(escape_control(f"volume {name} not found"))
+    by_index = {str(index): _details(volume) for index, volume in enumerate(volumes)}
+    print_inspect(list(by_index), by_index.__getitem__, parsed.get_str("format"))
+    if missing:
+        raise CommandError("\n".join(missing))
+    return 0
+
+
+def remove(parsed: ParsedArgs) -> int:
+    """Remove volumes, continuing after failures."""
+    client = Client(parsed.host, timeout=REMOVE_TIMEOUT)
+    query = {"node": parsed.get_str("node"), "force": str(parsed.get_bool("force"))}
+    return remove_each(parsed.args, lambda name: client.call("DELETE", volume_path(name), query=query))

@@ -1,0 +1,87 @@
+"""Command definitions for `swarmpy volume`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.commands.node.table import FORMAT
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, STRING
+
+_ON_NODE = Flag("node", STRING, "Only show volumes on this node")
+_WHICH_NODE = Flag("node", STRING, "Node of the volume, if the name exists on several")
+_OVERWRITE = Flag("overwrite", BOOL, "Replace data that the volume already has on the target node")
+_QUIET = Flag("quiet", BOOL, "Suppress progress output", short="q")
+
+GROUP = CommandGroup(
+    "volume",
+    "Manage the volumes of all nodes",
+    (
+        Command(
+            "ls",
+            "List volumes with their node, size and users",
+            "swarmpy.cli.commands.volumes.handlers:ls",
+            aliases=("list",),
+            flags=(FORMAT, _ON_NODE, Flag("quiet", BOOL, "Only display volume names", short="q")),
+        ),
+        Command(
+            "inspect",
+            "Display detailed information on one or more volumes, on every node that has them",
+            "swarmpy.cli.commands.volumes.handlers:inspect",
+            args="VOLUME [VOLUME...]",
+            count=(1, -1),
+            completes="volume",
+            flags=(Flag("format", STRING, "Format output: 'json', or a Go template", short="f"), _ON_NODE),
+        ),
+        Command(
+            "rm",
+            "Remove one or more volumes that are not in use",
+            "swarmpy.cli.commands.volumes.handlers:remove",
+            aliases=("remove",),
+            args="VOLUME [VOLUME...]",
+            count=(1, -1),
+            completes="volume",
+            flags=(
+                Flag(
+                    "force",
+                    BOOL,
+                    "Remove the data of a service that has no task on it, or forget a volume on a lost node",
+                    short="f",
+                ),
+                _WHICH_NODE,
+            ),
+        ),
+        Command(
+            "move",
+            "Stop a volume's tasks, copy it to another node and start them there",
+            "swarmpy.cli.commands.volumes.transfer:move",
+            args="VOLUME",
+            count=(1, 1),
+            completes="volume",
+            flags=(_WHICH_NODE, _OVERWRITE, _QUIET, Flag("to", STRING, "Target node (required)")),
+        ),
+        Command(
+            "export",
+            "Write a volume to a tar archive, or to stdout",
+            "swarmpy.cli.commands.volumes.transfer:export",
+            args="VOLUME FILE|-",
+            count=(2, 2),
+            completes="volume",
+            flags=(_WHICH_NODE, _QUIET, Flag("stop", BOOL, "Stop the volume's tasks during the export")),
+        ),
+        Command(
+            "import",
+            "Create or replace a volume from a tar archive, or from stdin",
+            "swarmpy.cli.commands.volumes.transfer:import_",
+            args="VOLUME FILE|-",
+            count=(2, 2),
+            completes="volume",
+            flags=(
+                Flag(
+                    "node", STRING, "Target node (default: the volume's node, or this one for a new volume)"
+                ),
+                _OVERWRITE,
+                _QUIET,
+                Flag("stop", BOOL, "Stop the volume's tasks while its content is replaced"),
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,110 @@
+"""Handlers for `swarmpy volume move`, `export` and `import`, and for `node update --move-volumes`."""
+
+from __future__ import annotations
+
+import json
+import os
+import struct
+import sys
+from collections.abc import Iterator
+from contextlib import nullcontext
+from typing import BinaryIO
+
+from swarmpy.cli.commands.volumes.handlers import volume_path
+from swarmpy.cli.commands.volumes.progress import Progress
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.output_file import open_output
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
+
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+_FRAME_HEADER = struct.Struct(">BxxxI")
+_ARCHIVE_FRAME = 1
+_CHUNK_BYTES = 1 << 18
+_INTERRUPTED = "the daemon ended the transfer without a result: check `swarmpy volume ls` and try again"
+
+
+def _query(parsed: ParsedArgs, *switches: str) -> dict[str, str]:
+    return {"node": parsed.get_str("node")} | {name: "1" for name in switches if parsed.get_bool(name)}
+
+
+def _follow(client: Client, path: str, query: dict[str, str], *, quiet: bool) -> None:
+    """Start an operation and show its events, one per line, until it ends. Raises CommandError."""
+    rest = b""
+    with Progress(quiet=quiet) as progress:
+        for chunk in client.stream(path, query, method="POST"):
+            *lines, rest = (rest + chunk).split(b"\n")
+            for line in lines:
+                progress.handle(json.loads(line))
+    if not progress.done:
+        raise CommandError(_INTERRUPTED)
+
+
+def move(parsed: ParsedArgs) -> int:
+    """Move a volume, and those that its tasks also use, to another node."""
+    if not parsed.get_str("to"):
+        raise CommandError("no target node: name one with --to NODE")
+    query = _query(parsed, "overwrite") | {"to": parsed.get_str("to")}
+    _follow(Client(parsed.host), f"{volume_path(parsed.args[0])}/move", query, quiet=parsed.get_bool("quiet"))
+    echo(parsed.args[0])
+    return 0
+
+
+def move_all(host: str, node_id: str) -> None:
+    """Move the volumes of a node's tasks to other nodes. Raises CommandError."""
+    _follow(Client(host), f"/swarmpy/v1/nodes/{node_id}/move-volumes", {}, quiet=False)
+
+
+def split_frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield (type, payload) for each complete frame of a stream in Docker's multiplexed format."""
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= _FRAME_HEADER.size:
+            kind, size = _FRAME_HEADER.unpack_from(buffer)
+            end = _FRAME_HEADER.size + size
+            if len(buffer) < end:
+                break
+            yield kind, bytes(buffer[_FRAME_HEADER.size : end])
+            del buffer[:end]
+
+
+def export(parsed: ParsedArgs) -> int:
+    """Write a volume to a tar archive."""
+    name, destination = parsed.args
+    path, headers = f"{volume_path(name)}/export", {"Accept": MULTIPLEXED}
+    with open_output(destination) as file, Progress(quiet=parsed.get_bool("quiet")) as progress:
+        chunks = Client(parsed.host).stream(path, _query(parsed, "stop"), method="POST", headers=headers)
+        for kind, payload in split_frames(chunks):
+            if kind == _ARCHIVE_FRAME:
+                file.write(payload)
+            else:
+                progress.handle(json.loads(payload))
+        if not progress.done:
+            raise CommandError(_INTERRUPTED)
+    progress.say(f"Exported volume {name} to {'stdout' if destination == '-' else destination}")
+    return 0
+
+
+def _read(file: BinaryIO, name: str, progress: Progress) -> Iterator[bytes]:
+    size, total = 0, os.fstat(file.fileno()).st_size
+    while data := file.read(_CHUNK_BYTES):
+        yield data
+        size += len(data)
+        progress.count(name, size, total)
+
+
+def import_(parsed: ParsedArgs) -> int:
+    """Create or replace a volume from a tar archive."""
+    name, source = parsed.args
+    if source == "-" and sys.stdin.isatty():
+        raise CommandError("cannot read an archive from a terminal: redirect stdin, or name a file")
+    path, query = f"{volume_path(name)}/import", _query(parsed, "stop", "overwrite")
+    with (
+        nullcontext(sys.stdin.buffer) if source == "-" else open(source, "rb") as file,
+        Progress(quiet=parsed.get_bool("quiet")) as progress,
+    ):
+        reply = Client(parsed.host).upload(path, query, _read(file, name, progress), "application/x-tar")
+        progress.say(f"Imported volume {name} on node {reply['node']['name']}")
+    echo(name)
+    return 0

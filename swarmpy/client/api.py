@@ -1,0 +1,264 @@
+"""HTTP client for the daemon, on this machine or over ssh: a connection per request, and streaming."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.daemon_errors import rewrite_docker_commands
+from swarmpy.client.http1 import ProtocolError, Response, send_request
+
+DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
+REQUEST_TIMEOUT = 60.0
+"""Response timeout in seconds. The daemon's own timeout is 20 s, but a join may take the full 60 s."""
+START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
+
+
+class ApiError(CommandError):
+    """An error response from the daemon, with its HTTP `status` and unmodified message `text`."""
+
+    def __init__(self, status: int, text: str, details: dict[str, Any] | None = None) -> None:
+        super().__init__(f"Error response from daemon: {rewrite_docker_commands(text)}")
+        self.status = status
+        self.text = text
+        self.details = details or {}
+        """The full JSON body."""
+
+
+class DaemonUnreachableError(CommandError):
+    """No daemon is listening at the address."""
+
+    def __init__(self, host: str, message: str = "") -> None:
+        super().__init__(
+            message
+            or f"Cannot connect to the swarmpy daemon at {host}. Is it running? Start it with {START_HINT}."
+        )
+
+
+def resolve_host(flag: str) -> str:
+    """Return the daemon address from `flag`, SWARMPY_HOST or the default, in that order."""
+    return flag or os.environ.get("SWARMPY_HOST", "") or DEFAULT_HOST
+
+
+def is_remote(host: str) -> bool:
+    """Return whether the -H value `host`, or else SWARMPY_HOST, names a daemon that is reached over ssh."""
+    return resolve_host(host).startswith("ssh://")
+
+
+def socket_path(host: str) -> str:
+    """Return the path in `unix://PATH`. Raises CommandError for any other scheme."""
+    scheme, separator, path = host.partition("://")
+    if not separator and host.startswith("/"):
+        return host
+    if scheme != "unix" or not path:
+        raise CommandError(
+            f'invalid daemon address "{host}": swarmpy supports only unix sockets, here or through ssh; '
+            "use unix:///path/to/swarmpy.sock or ssh://[USER@]HOST[:PORT]"
+        )
+    return path
+
+
+def _connector(host: str) -> Callable[[float], socket.socket]:
+    """Return a function that connects to `host` with a timeout. Raises CommandError for a bad address."""
+    if is_remote(host):
+        from swarmpy.client.ssh.address import parse_address
+        from swarmpy.client.ssh.tunnel import connect
+
+        return partial(connect, parse_address(host))
+    return partial(_connect_unix, socket_path(host))
+
+
+def _connect_unix(path: str, timeout: float) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock.settimeout(timeout)
+    try:
+        sock.connect(path)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+class Client:
+    """API client for one daemon. `timeout` is in seconds."""
+
+    def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
+        self.host = resolve_host(host)
+        self._timeout = timeout or REQUEST_TIMEOUT
+        self._connect = _connector(self.host)
+
+    def open_socket(self) -> socket.socket:
+        """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
+        try:
+            sock = self._connect(self._timeout)
+        except (FileNotFoundError, ConnectionRefusedError):
+            raise DaemonUnreachableError(self.host) from None
+        except OSError as error:
+            raise CommandError(f"cannot connect to the swarmpy daemon at {self.host}: {error}") from None
+        sock.settimeout(None)
+        return sock
+
+    def ping(self) -> None:
+        """Check that the daemon responds. Raises DaemonUnreachableError, or CommandError if the socket does
+        not serve HTTP.
+        """
+        with self._request("GET", "/_ping") as response:
+            response.read()
+
+    def get(self, path: str, **query: str) -> Any:
+        """Send a GET request and return the decoded JSON."""
+        return self.call("GET", path, query=query)
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Any:
+        """Send a request and return the decoded JSON, or None for an empty body.
+
+        Raises ApiError or DaemonUnreachableError.
+        """
+        content = b"" if body is None else json.dumps(body).encode()
+        if content:
+            headers = {"Content-Type": "application/json", **(headers or {})}
+        with self._request(method, path, query, headers, content) as response:
+            data = response.read()
+        if response.status >= 400:
+            raise ApiError(response.status, _error_message(data, response), _error_details(data))
+        if not data.strip():
+            return None
+        try:
+            return json.loads(data)
+        except ValueError:
+            raise CommandError(
+                f"the response to {method} {path} from {self.host} is not JSON; check that this is the "
+                "swarmpy daemon's socket"
+            ) from None
+
+    def upload(
+        self,
+        path: str,
+        query: dict[str, str],
+        chunks: Iterator[bytes],
+        content_type: str,
+        headers: dict[str, str] | None = None,
+    ) -> Any:
+        """POST a body of any length without a timeout, and return the decoded JSON. Raises as `call` does."""
+        self.ping()
+        headers = {"Content-Type": content_type, **(headers or {})}
+        with self.open_socket() as sock, sock.makefile("rb") as source:
+            try:
+                with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
+                    send_request(sock, "POST", f"{path}?{urlencode(query)}", headers, chunks)
+                response = Response(source, "POST")
+                data = response.read()
+            except (ConnectionError, ProtocolError) as error:  # other errors come from `chunks`
+                raise self._lost(error) from None
+        if response.status >= 400:
+            raise ApiError(response.status, _error_message(data, response))
+        return json.loads(data)
+
+    def stream(
+        self,
+        path: str,
+        query: dict[str, str],
+        *,
+        method: str = "GET",
+        headers: dict[str, str] | None = None,
+        keep_timeout: bool = False,
+    ) -> Iterator[bytes]:
+        """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
+        with self._request(method, path, query, headers, keep_timeout=keep_timeout) as response:
+            if response.status >= 400:
+                raise ApiError(response.status, _error_message(response.read(), response))
+            yield from response.chunks()
+
+    @contextmanager
+    def _request(
+        self,
+        method: str,
+        path: str,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: bytes = b"",
+        *,
+        keep_timeout: bool = True,
+    ) -> Iterator[Response]:
+        """Send a request on a new connection and yield its response. I/O errors become CommandError."""
+        target = path + ("?" + urlencode(query) if query else "")
+        response = None
+        try:
+            with self._connect(self._timeout) as sock, sock.makefile("rb") as source:
+                send_request(sock, method, target, headers or {}, body)
+                response = Response(source, method)
+                if not keep_timeout and response.status < 400:
+                    sock.settimeout(None)
+                yield response
+        except OSError as error:
+            raise self._lost(error) if response else self._unanswered(error, f"{method} {path}") from None
+
+    def _unanswered(self, error: OSError, request: str) -> CommandError:
+        if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            return DaemonUnreachableError(self.host)
+        if isinstance(error, PermissionError):
+            hint = "run the command as root (sudo)" if os.geteuid() else "check the socket's owner and mode"
+            return CommandError(
+                f"permission denied while connecting to the swarmpy daemon at {self.host}: {hint}"
+            )
+        if isinstance(error, TimeoutError):
+            return CommandError(
+                f"the daemon at {self.host} did not respond to {request} within "
+                f"{self._timeout:.0f} seconds; the request may still take effect"
+            )
+        return self._lost(error, f" during {request}")
+
+    def _lost(self, error: OSError, when: str = "") -> CommandError:
+        reason = str(error) or type(error).__name__
+        return CommandError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
+
+
+def _error_message(data: bytes, response: Response) -> str:
+    """Extract the message from an error response."""
+    try:
+        message = json.loads(data)["message"]
+    except (ValueError, KeyError, TypeError):
+        message = data.decode(errors="replace")
+    return str(message).strip() or f"{response.status} {response.reason}"
+
+
+def _error_details(data: bytes) -> dict[str, Any]:
+    try:
+        body = json.loads(data)
+    except ValueError:
+        return {}
+    return body if isinstance(body, dict) else {}
+
+
+def path_segment(reference: str) -> str:
+    """Escape `reference` as a URL path segment. Raises CommandError if it is empty, as that would select
+    another route.
+    """
+    if not reference:
+        raise CommandError("invalid name or ID: value is empty")
+    return quote(reference, safe="")
+
+
+def filter_query(pairs: list[tuple[str, str]]) -> dict[str, str]:
+    """Encode --filter flags as query parameters."""
+    if not pairs:
+        return {}
+    table: dict[str, dict[str, bool]] = {}
+    for key, value in pairs:
+        table.setdefault(key, {})[value] = True
+    return {"filters": json.dumps(table)}

@@ -1,0 +1,1 @@
+"""Addresses, network tables, data plane values and diagnostic reports."""

@@ -1,0 +1,1 @@
+"""The stream kinds between managers and nodes, and their messages."""

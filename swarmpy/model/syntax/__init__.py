@@ -1,0 +1,1 @@
+"""Parsers for the values that flags, labels and Compose files share."""

@@ -1,0 +1,162 @@
+"""Admission of volume commands: holds, the commit of a move, and records of imports and removals."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import (
+    ForgetVolume,
+    HoldVolume,
+    RecordVolume,
+    ReleaseVolume,
+    Result,
+    VolumeCommand,
+)
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.holds import end_hold
+from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
+from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+MAX_TTL = 3600 * SECOND
+"""The longest lease, which bounds the outage after its holder dies."""
+
+
+def admit(now: int, state: ClusterState, command: VolumeCommand) -> tuple[list[Change], Result]:
+    """Admit a volume command at cluster time `now` (ns). Raises ClusterError."""
+    match command:
+        case HoldVolume():
+            changes = _hold(now, state, command)
+        case ReleaseVolume():
+            changes = _commit_move(now, state, command) if command.moved_to else _release(state, command)
+        case RecordVolume():
+            changes = _record(state, command)
+        case ForgetVolume():
+            changes = _forget(now, state, command)
+    return changes, Result(id=command.node_id)
+
+
+def _hold(now: int, state: ClusterState, command: HoldVolume) -> list[Change]:
+    require_node(state, command.node_id)
+    if not (command.name and command.holder and 0 < command.ttl <= MAX_TTL):
+        raise InvalidArgument("a volume hold needs a volume name, a holder and a duration of at most 1 hour")
+    if command.renew:
+        _require_hold(now, state, command.name, command.node_id, command.holder)
+    volume = state.volume_on(command.name, command.node_id) or replace(
+        new_volume(state, command.name, command.node_id), provisional=True
+    )
+    _check_not_held(now, volume, command.holder)
+    hold = VolumeHold(command.holder, now + command.ttl, command.reason)
+    return [Put(replace(volume, hold=hold), f"volume {volume.name} is held")]
+
+
+def _check_not_held(now: int, volume: Volume, holder: str) -> None:
+    if volume.hold is not None and volume.hold.holder != holder and volume.hold.until > now:
+        raise FailedPrecondition(
+            f"volume {volume.name} on node {volume.node_name} is held for "
+            f"{volume.hold.reason or 'another operation'}: try again when that has finished"
+        )
+
+
+def _require_hold(now: int, state: ClusterState, name: str, node_id: str, holder: str) -> Volume:
+    volume = state.volume_on(name, node_id)
+    if volume is None or volume.hold is None or volume.hold.holder != holder or volume.hold.until <= now:
+        raise FailedPrecondition(
+            f"the hold on volume {name} on node {node_name(state, node_id)} expired, so tasks may have "
+            "written to it since: run the command again"
+        )
+    return volume
+
+
+def _release(state: ClusterState, command: ReleaseVolume) -> list[Change]:
+    volumes = (state.volume_on(name, command.node_id) for name in command.names)
+    return [
+        end_hold(volume, "was released")
+        for volume in volumes
+        if volume is not None and volume.hold is not None and volume.hold.holder == command.holder
+    ]
+
+
+def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[Change]:
+    source, target = command.node_id, command.moved_to
+    changes: list[Change] = []
+    for name in command.names:
+        old = _require_hold(now, state, name, source, command.holder)
+        if not is_quiesced(state, name, source):
+            raise FailedPrecondition(f"volume {name} cannot move yet: a task that uses it has not stopped")
+        if missing := sorted(set(volumes_moving_with(state, name, source)) - set(command.names)):
+            raise FailedPrecondition(
+                f"volume {name} cannot move without {', '.join(missing)}, which the same tasks use: run the "
+                "command again"
+            )
+        check_move(state, name, source, target)
+        new = state.volume_on(name, target) or new_volume(state, name, target)
+        _check_not_held(now, new, command.holder)
+        new = replace(
+            new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
+            hold=None, provisional=False, resumed=False,
+        )  # fmt: skip
+        stale = replace(
+            old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False
+        )
+        cause = f"volume {name} moved to node {new.node_name}"
+        changes += [Put(new, cause), Put(stale, cause)]
+    return changes
+
+
+def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
+    """An import restores a backup, so it takes over one idle slot of each service from the other copies.
+    Those may have newer data, so they count as left behind.
+    """
+    require_node(state, command.node_id)
+    volume = state.volume_on(command.name, command.node_id) or new_volume(
+        state, command.name, command.node_id
+    )
+    users = {user.service: user for user in volume.users}
+    cause = f"volume {volume.name} was imported on node {volume.node_name}"
+    changes: list[Change] = []
+    for other in state.volumes_named(command.name) if is_local(volume) else ():
+        if other.id == volume.id:
+            continue
+        taken = [user for user in _idle_users(state, other) if users.setdefault(user.service, user) is user]
+        if taken or other.unclaimed:
+            rest = tuple(user for user in other.users if user not in taken)
+            left_by = tuple(sorted({*other.left_by, *taken}))
+            changes.append(Put(replace(other, users=rest, left_by=left_by, unclaimed=False), cause))
+    claimed = tuple(sorted({*volume.users, *users.values()}))
+    imported = replace(
+        volume,
+        users=claimed,
+        left_by=(),
+        moved_to="",
+        unclaimed=not claimed,
+        provisional=False,
+        resumed=False,
+    )
+    return [Put(imported, cause), *changes]
+
+
+def _idle_users(state: ClusterState, volume: Volume) -> list[VolumeUser]:
+    """Return the volume's replicated users that have no task on it, or whose node is lost."""
+    reachable = is_reachable(state.nodes.get(volume.node_id))
+    busy = {user_of(task) for task in tasks_using(state, volume.name, volume.node_id) if reachable}
+    return [user for user in volume.users if user.slot and user not in busy]
+
+
+def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change]:
+    volume = state.volume_on(command.name, command.node_id)
+    tasks = tasks_using(state, command.name, command.node_id)
+    if tasks and is_reachable(state.nodes.get(command.node_id)):
+        raise FailedPrecondition(
+            f"volume {command.name} on node {node_name(state, command.node_id)} is in use by task "
+            f"{tasks[0].name}: remove the service or its mount first"
+        )
+    if volume is None:
+        return []
+    _check_not_held(now, volume, command.holder)
+    return [Delete("volume", volume.id, "volume rm")]

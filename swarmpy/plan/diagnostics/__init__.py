@@ -1,0 +1,1 @@
+"""Why a service, task or drain is in its present state."""

@@ -1,0 +1,377 @@
+"""Explanations of service, task and node state: what is blocking progress and what would help.
+
+Results are plain, serializable data with user-facing messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from swarmpy.model.images import pushed_id
+from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
+from swarmpy.model.objects import Node, Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.autoscale.notes import autoscale_notes
+from swarmpy.plan.cron.notes import schedule_notes, status_line
+from swarmpy.plan.cron.runs import is_idle
+from swarmpy.plan.dependencies.release import hold_notes
+from swarmpy.plan.diagnostics.failures import Failing, find_failing, is_failure, log_task
+from swarmpy.plan.lookup import references
+from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.nodes import liveness
+from swarmpy.plan.orchestrator import moves, stop_first, update
+from swarmpy.plan.orchestrator.modes import global_
+from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.orchestrator.promotion import start_time, stop_timeout, stopping_tasks
+from swarmpy.plan.orchestrator.restart import replacement_reason
+from swarmpy.plan.orchestrator.restart_policy import occupants
+from swarmpy.plan.orchestrator.slots import Slot, new_task, service_slots
+from swarmpy.plan.orchestrator.update_index import build_update_index
+from swarmpy.plan.rebalance.notes import rebalance_notes
+from swarmpy.plan.scheduler.explain import (
+    NodeVerdict,
+    cheapest_remedy,
+    evaluate_nodes,
+    format_bytes,
+    format_cpus,
+)
+from swarmpy.plan.scheduler.filters import build_node_info
+from swarmpy.plan.scheduler.volumes import with_volume_waits
+from swarmpy.plan.volumes.notes import left_behind
+from swarmpy.state.snapshot import ClusterState
+
+FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
+    autoscale_notes,
+    schedule_notes,
+    rebalance_notes,
+    hold_notes,
+)
+"""For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskReport:
+    """A task and what it is waiting for. `until` is when the wait expires (cluster time, ns), or 0."""
+
+    id: str
+    name: str
+    state: str
+    desired: str
+    node: str
+    waits: tuple[str, ...] = ()
+    until: int = 0
+    err: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """The result of `explain`. `nodes` are the verdicts for a pending task, or else for a hypothetical
+    one.
+    """
+
+    kind: str
+    id: str
+    name: str
+    summary: str
+    at: int
+    """Cluster time of the state that was read, in ns."""
+    tasks: tuple[TaskReport, ...] = ()
+    nodes: tuple[NodeVerdict, ...] = ()
+    smallest_change: str = ""
+    """The cheapest change that would let a pending task run, or "" if no task is pending."""
+    notes: tuple[str, ...] = ()
+    """Service-level notes: update progress, slots that stay empty and nodes without a task."""
+    log_task: str = ""
+    """ID of a failed task whose logs may show the cause, or ""."""
+
+
+def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
+    """Explain a service, task or node, given its full ID, name or unique ID prefix.
+
+    `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
+    Raises NotFound, or InvalidArgument if the reference is ambiguous.
+    """
+    found, now = references.find_any(state, reference), max(now, state.at)
+    if isinstance(found, Service):
+        return explain_service(now, state, found)
+    return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
+
+
+# ---- services
+
+
+def explain_service(now: int, state: ClusterState, service: Service) -> Explanation:
+    """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
+    slots, mode = service_slots(state, service), mode_of(service)
+    reports = tuple(task_report(state, slot, task) for slot in slots for task in _visible_tasks(state, slot))
+    pending_task = next(
+        (task for slot in slots for task in slot.live if task.status.state < TaskState.ASSIGNED), None
+    )
+    if pending_task is not None or not mode.per_node:
+        sample = pending_task or new_task(state.at, state, service, len(slots) + 1, origin="explain")
+        nodes, volume_remedy = with_volume_waits(state, sample, evaluate_nodes(state, sample))
+    else:
+        nodes, volume_remedy = [], ""
+    remedy = (volume_remedy or cheapest_remedy(nodes)) if pending_task is not None else ""
+    counts = compute_progress(state, service)
+    summary = f"{counts.running} of {counts.desired} tasks running"
+    if not mode.rolling:
+        summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
+    failing = find_failing(now, state, service, slots)
+    summary += _failure_suffix(failing)
+    if service.held:
+        summary += f"; its {'first start' if service.awaits_start else 'update'} waits for dependencies"
+    if remedy and not volume_remedy:
+        summary += f"; to schedule the rest: {remedy}"
+    elif not remedy and counts.converged and failing is None and not service.held:
+        summary += ": converged"
+    if is_idle(service):
+        summary = f"idle: {status_line(service)}"
+    conflicts = host_conflicts.service_conflicts(state, service)
+    if any(conflict.harmful for conflict in conflicts):
+        summary += "; a published port has a problem"
+    return Explanation(
+        "service",
+        service.id,
+        service.name,
+        summary,
+        state.at,
+        tuple(_without_remedy(report, remedy) for report in reports),
+        tuple(nodes),
+        remedy,
+        (
+            *_update_notes(state, service, slots),
+            *(note for notes in FEATURE_NOTES for note in notes(now, state, service)),
+            *_slot_notes(state, service, slots),
+            *_port_notes(state, service),
+            *left_behind(state, (task for slot in slots for task in slot.live)),
+            *host_conflicts.messages(conflicts),
+        ),
+        log_task=failing.log_task if failing else "",
+    )
+
+
+def _without_remedy(report: TaskReport, remedy: str) -> TaskReport:
+    """Drop the remedy that ends the pending reason of a volume wait. It is long, so it is stated once."""
+    return replace(report, waits=tuple(wait.removesuffix(f": {remedy}") for wait in report.waits))
+
+
+def _failure_suffix(failing: Failing | None) -> str:
+    if failing is None:
+        return ""
+    return f"; {'crash loop: ' if failing.looping else ''}{failing.summary}"
+
+
+def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
+    stopping = [
+        task for task in slot.tasks
+        if task.desired > TaskState.RUNNING and holds_resources(task.status.state)
+    ]  # fmt: skip
+    return slot.live + stopping
+
+
+def _update_notes(state: ClusterState, service: Service, slots: list[Slot]) -> list[str]:
+    status = service.update
+    if status is not None and status.state == update.ROLLBACK_COMPLETED and not service.previous_spec:
+        return ["the last update failed and was rolled back: the service runs the spec from before it"]
+    if status is None or status.state in (update.COMPLETED, update.ROLLBACK_COMPLETED):
+        return []
+    if status.state in update.PAUSED_STATES:
+        return [f"{status.message or 'the update is paused'}: the next service update resumes it"]
+    config = update.effective_config(service)
+    update_progress = build_update_index(state, service, slots).progress_at(state.at, config.delay)
+    pace = f"{config.parallelism} at a time" if config.parallelism else "all at once"
+    return [
+        f"{status.message}: {len(update_progress.dirty)} slots remaining, {update_progress.in_flight} "
+        f"updating, {len(update_progress.delayed)} in the {config.delay / SECOND:g} s delay ({pace}, "
+        f"{config.order})"
+    ]
+
+
+def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> list[str]:
+    notes: list[str] = []
+    for slot in slots:
+        if slot.live:
+            continue
+        for last in occupants(slot):
+            if is_job_completion(service, last):
+                continue
+            policy = last.view.restart_policy
+            limit = f" with at most {policy.max_attempts} attempts" if policy.max_attempts else ""
+            notes.append(f"{last.name} is {last.status.state.api_name} and will not be replaced: its restart "
+            f"policy is {policy.condition}{limit}")  # fmt: skip
+    if mode_of(service).per_node:
+        for node in state.nodes:
+            ineligible = global_.ineligible_reason(service, node)
+            if ineligible:
+                notes.append(f"no task on node {node.hostname}: it {ineligible}")
+    return notes
+
+
+def _port_notes(state: ClusterState, service: Service) -> list[str]:
+    return [
+        f"port {port.published_port}/{port.protocol} is not published on nodes that use it for "
+        f"{owner}: publish a different port"
+        for one, port, owner in published.shadowed_ports(state) if one.id == service.id
+    ]  # fmt: skip
+
+
+# ---- tasks
+
+
+def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
+    """Explain one task."""
+    service = state.services.get(task.service_id)
+    slots = service_slots(state, service) if service is not None else []
+    slot = next((slot for slot in slots if task in slot.tasks), Slot(task.slot, (task,)))
+    waits_for_node = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
+    nodes, volume_remedy = (
+        with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else ([], "")
+    )
+    remedy = (volume_remedy or cheapest_remedy(nodes)) if waits_for_node else ""
+    report_entry = _without_remedy(task_report(state, slot, task), remedy)
+    is_live = task.desired <= TaskState.RUNNING
+    failing = find_failing(now, state, service, [slot]) if service is not None and is_live else None
+    settled = f"{report_entry.state} on node {report_entry.node}{'' if failing else ', as desired'}"
+    summary = ("; ".join(report_entry.waits) or settled) + (
+        f"; its slot {failing.summary}" if failing else ""
+    )
+    if service is None:
+        summary = f"its service was removed; {summary}"
+    if remedy and not volume_remedy:
+        summary += f"; to schedule it: {remedy}"
+    logged = failing.log_task if failing else log_task(task if is_failure(task) else None)
+    return Explanation(
+        "task",
+        task.id,
+        task.name,
+        summary,
+        state.at,
+        (report_entry,),
+        tuple(nodes),
+        remedy,
+        tuple(left_behind(state, [task])),
+        log_task=logged,
+    )
+
+
+def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
+    """Report a task's state and what it is waiting for."""
+    node = state.nodes.get(task.node_id)
+    waits, until = (
+        _shutdown_waits(state, task)
+        if task.desired > TaskState.RUNNING
+        else _startup_waits(state, slot, task)
+    )
+    if node is not None and (deadline := liveness.down_deadline(state, node)) is not None:
+        waits.append(
+            f"node {node.hostname} is unresponsive: if this continues, it will be marked down and the "
+            "task rescheduled"
+        )
+        until = until or deadline
+    return TaskReport(
+        task.id, task.name, task.status.state.api_name, task.desired.api_name,
+        node.hostname if node else task.node_id, tuple(waits), until, task.status.err,
+    )  # fmt: skip
+
+
+def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str], int]:
+    state, node = task.status.state, cluster_state.nodes.get(task.node_id)
+    if not holds_resources(state):
+        err = f" ({task.status.err})" if task.status.err else ""
+        return [f"terminated: {state.api_name}{err}"], 0
+    if node is None or node.status.state == NodeState.DOWN:
+        name = node.hostname if node else task.node_id
+        return [f"last seen {state.api_name} on node {name}, which is {'down' if node else 'gone'}"], 0
+    grace = task.view.container.grace_seconds
+    return [f"stopping on node {node.hostname}, with a grace period of {grace:g} s"], 0
+
+
+def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple[list[str], int]:
+    state, node = task.status.state, cluster_state.nodes.get(task.node_id)
+    waits: list[str] = []
+    until = 0
+    broken = replacement_reason(cluster_state, task)
+    service = cluster_state.services.get(task.service_id)
+    if service is not None and moves.is_displaced(cluster_state, task):
+        if (replacement := slot.live[-1]).id == task.id:
+            return [f"will be moved in its turn: {broken}"], 0
+        return [f"will stop once its replacement runs: {broken}"], moves.deadline(service, replacement)
+    if stop_first.LABEL in task.labels and state < TaskState.RUNNING:
+        waits.append(
+            f"stop-first, because it did not fit beside the old task: {task.labels[stop_first.LABEL]}"
+        )
+    if broken and state >= TaskState.ASSIGNED:
+        return [f"will be replaced: {broken}"], 0
+    if state < TaskState.ASSIGNED:
+        waits.append(f"waiting for a node: {task.status.err or 'not scheduled yet'}")
+    if task.desired == TaskState.READY:
+        until, _ = start_time(cluster_state, slot, task)
+        stopping = stopping_tasks(cluster_state, slot, task)
+        if task.not_before > cluster_state.at:
+            waits.append("waiting for the restart delay")
+        if stopping:
+            names = ", ".join(item.name for item in stopping)
+            waits.append(
+                f"waiting for {names} to stop (at most {stop_timeout(cluster_state, stopping) / SECOND:g} s)"
+            )
+    hostname = node.hostname if node else task.node_id
+    waits += _agent_waits(task, hostname, service.view.labels if service else {})
+    return waits, until
+
+
+def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[str]:
+    state = task.status.state
+    container = task.view.container
+    if state == TaskState.ASSIGNED:
+        return [f"not yet accepted by node {hostname}"]
+    if state in (TaskState.ACCEPTED, TaskState.PREPARING) and pushed_id(container):
+        reported = task.status.message not in ("accepted", "preparing")
+        step = (
+            task.status.message if reported else "fetching the pushed image from a manager if it is missing"
+        )
+        return [f"preparing on node {hostname} ({step})"]
+    if state in (TaskState.ACCEPTED, TaskState.PREPARING):
+        return [f"preparing on node {hostname} (pulling image {container.image} if it is missing)"]
+    if state == TaskState.READY and task.desired >= TaskState.RUNNING:
+        return [f"about to start on node {hostname}"]
+    if state == TaskState.STARTING:
+        test = container.healthcheck.test if container.healthcheck else ()
+        if test and test[0] != "NONE":
+            return [f"started on node {hostname}, but not healthy yet"]
+        ports, timeout = readiness.awaited_ports(task.endpoint), readiness.wait_timeout(labels)
+        if ports and timeout:
+            listens = f"waiting up to {timeout:g} s for it to listen on {readiness.format_ports(ports)}"
+            return [
+                f"starting on node {hostname}: {listens} (an image with a health check must become healthy)"
+            ]
+        return [f"starting on node {hostname} (an image with a health check must become healthy)"]
+    return []
+
+
+# ---- nodes
+
+
+def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
+    """Explain whether a node accepts tasks, and which resources it has free."""
+    info = build_node_info(node, 0, cluster_state.tasks_on(node.id))
+    description = node.description
+    status = node.status.message or node.status.state.api_name
+    summary = (
+        f"{'accepts new tasks' if info.ready else 'does not accept new tasks'}: {status}, "
+        f"{node.view.availability}; {format_cpus(max(info.cpus, 0))} of "
+        f"{format_cpus(description.nano_cpus)} CPU and {format_bytes(max(info.memory, 0))} of "
+        f"{format_bytes(description.memory_bytes)} memory free; {info.active_tasks} "
+        f"{'task' if info.active_tasks == 1 else 'tasks'}"
+    )
+    tasks = tuple(
+        TaskReport(task.id, task.name, task.status.state.api_name, task.desired.api_name, node.hostname,
+                   err=task.status.err)
+        for task in cluster_state.tasks_on(node.id)
+        if holds_resources(task.status.state)
+    )  # fmt: skip
+    return Explanation("node", node.id, node.hostname, summary, cluster_state.at, tasks)

@@ -1,0 +1,1 @@
+"""Resolution of users' references to objects and tasks."""

@@ -1,0 +1,1 @@
+"""Node status, failure detection and duplicate identities."""

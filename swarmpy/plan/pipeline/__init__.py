@@ -1,0 +1,1 @@
+"""The reconciliation pipeline: the order of the planners, and their incremental evaluation."""

@@ -1,0 +1,1 @@
+"""What both ends of a stream between a manager and a node share."""
