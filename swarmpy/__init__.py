@@ -1,3 +1,3 @@
 """swarmpy: a Swarm-compatible container orchestrator."""
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
