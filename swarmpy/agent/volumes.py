@@ -103,7 +103,7 @@ class VolumeStreams:
             if not (await channel.recv()).get("commit"):
                 return
             await self._check_target(params, idle=True)
-            await staged.commit(params.name, params.labels, overwrite=params.overwrite)
+            await staged.commit(params)
             logger.info("volume imported: volume=%s", params.name)
             await channel.send({"end": True})  # before the cleanup, which may delete much old data
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 
 
 class VolumeError(Exception):
@@ -19,10 +19,10 @@ class StagedVolume(Protocol):
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         """Consume a tar archive, and return once its files are on disk. A truncated one is an error."""
 
-    async def commit(self, name: str, labels: Mapping[str, str], *, overwrite: bool) -> None:
-        """Make the files the content of the volume `name`, atomically and durably.
+    async def commit(self, target: ImportParams) -> None:
+        """Make the files the content of the `target` volume, atomically and durably.
 
-        A missing volume is created with `labels`. One that is not empty is an error without `overwrite`.
+        A missing volume is created. One that is not empty is an error without `target.overwrite`.
         """
 
 

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from swarmpy.adapters.volumes import EngineVolumes
+from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import Engine, EngineError, VolumeError, Volumes
 from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage
@@ -56,7 +57,7 @@ async def archive_of(name: str) -> AsyncIterator[bytes]:
 async def put(volumes: Volumes, file: str, *, overwrite: bool = False) -> None:
     async with volumes.stage(0) as staged:
         await staged.extract(archive_of(file))
-        await staged.commit("data", {"team": "a"}, overwrite=overwrite)
+        await staged.commit(ImportParams(name="data", labels={"team": "a"}, overwrite=overwrite))
 
 
 async def files_in(volumes: Volumes) -> list[str]:

@@ -23,6 +23,7 @@ from swarmpy.ports import RemoteError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
+from swarmpy.streams import volume_copy
 from tests.node.test_broken_log import ClusterHarness
 
 NAMES = ("data", "wal")
@@ -302,7 +303,7 @@ def test_source_node_cannot_choose_the_volume_that_a_move_overwrites(monkeypatch
 
 def test_listing_of_a_node_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     db = Database()
-    monkeypatch.setattr(catalog, "MAX_LIST_BYTES", 10_000, raising=False)
+    monkeypatch.setattr(volume_copy, "MAX_LIST_BYTES", 10_000)
 
     async def scenario() -> None:
         await db.deploy()

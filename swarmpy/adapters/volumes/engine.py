@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files
-from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import EngineError, StagedVolume, VolumeError
 
@@ -39,9 +39,11 @@ def _volume_errors(action: str) -> Iterator[None]:
         raise VolumeError(f"cannot {action}: {error.strerror}") from error
 
 
-async def _create(client: DockerClient, name: str, labels: Mapping[str, str]) -> Path:
+async def _create(
+    client: DockerClient, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+) -> Path:
     """Create a local volume unless it exists, and return its directory."""
-    body = {"Name": name, "Driver": "local", "Labels": dict(labels)}
+    body = {"Name": name, "Driver": "local", "Labels": dict(labels), "DriverOpts": dict(options)}
     return Path((await client.request("POST", "/volumes/create", body=body))["Mountpoint"])
 
 
@@ -54,10 +56,12 @@ class _Staging:
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         await files.extract(archive, self._directory)
 
-    async def commit(self, name: str, labels: Mapping[str, str], *, overwrite: bool) -> None:
-        target = await _create(self._client, name, labels)
-        with _volume_errors(f"replace the content of volume {name}"):
-            await asyncio.to_thread(files.replace_directory, self._directory, target, overwrite=overwrite)
+    async def commit(self, target: ImportParams) -> None:
+        path = await _create(self._client, target.name, target.labels, target.options)
+        with _volume_errors(f"replace the content of volume {target.name}"):
+            await asyncio.to_thread(
+                files.replace_directory, self._directory, path, overwrite=target.overwrite
+            )
 
 
 class EngineVolumes:
@@ -80,6 +84,7 @@ class EngineVolumes:
                 mountpoint=item.get("Mountpoint", ""),
                 created_at=item.get("CreatedAt", ""),
                 labels=item.get("Labels") or {},
+                options=item.get("Options") or {},
                 containers=tuple(containers[item["Name"]]),
             )
             for item in listed
@@ -126,7 +131,7 @@ class EngineVolumes:
         name = f"swarmpy-staging-{secrets.token_hex(8)}"
         self._staging.add(name)
         try:
-            directory = await _create(self._client, name, {STAGING_LABEL: ""})
+            directory = await _create(self._client, name, {STAGING_LABEL: ""}, {})
             with _volume_errors("access the Engine's volume directory"):
                 free = shutil.disk_usage(directory).free
             if free < size:

@@ -6,19 +6,13 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-import msgspec
-
-from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound, Unavailable
+from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
-
-LIST_TIMEOUT = 30.0
-"""Seconds for one node's listing, which includes connecting and measuring."""
-MAX_LIST_BYTES = 16 << 20
-"""Maximum encoded size of one node's listing, which is enough for some 50,000 volumes."""
+from swarmpy.streams.volume_copy import find_volumes
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,23 +33,7 @@ class Listing:
 
 async def list_node(control: ControlPlane, node: Node, name: str = "", *, sizes: bool = False) -> list[Copy]:
     """Return the node's volume `name`, or all of its volumes. Raises ClusterError."""
-    params, copies, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), [], 0
-    try:
-        async with asyncio.timeout(LIST_TIMEOUT), control.open_stream(node, vs.LIST, params) as stream:
-            while "end" not in (message := await stream.recv()):
-                volume = msgspec.convert(message.get("volume"), vs.LocalVolume)
-                if name not in ("", volume.name):  # a move would write to that name on another node
-                    raise msgspec.ValidationError(f"it names another volume than {name}")
-                if (size := size + len(msgspec.msgpack.encode(volume))) > MAX_LIST_BYTES:
-                    raise Unavailable(f"node {node.hostname} has too many volumes to list: remove some there")
-                copies.append(Copy(node, volume))
-    except TimeoutError:
-        raise Unavailable(
-            f"node {node.hostname} did not list its volumes in time: check its Engine"
-        ) from None
-    except msgspec.ValidationError as error:
-        raise Unavailable(f"node {node.hostname} sent a malformed list of volumes: {error}") from None
-    return copies
+    return [Copy(node, item) for item in await find_volumes(control.open_stream, node, name, sizes=sizes)]
 
 
 async def list_nodes(

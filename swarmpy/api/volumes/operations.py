@@ -7,11 +7,10 @@ interrupted therefore needs no undoing: the agents drop what they staged, and th
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
-
-import msgspec
 
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.lease import Lease
@@ -25,8 +24,9 @@ from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import check_move, drain_moves, services_needing, volumes_moving_with
 from swarmpy.plan.volumes.copies import occupied_message
 from swarmpy.plan.volumes.mounts import node_name, tasks_using
-from swarmpy.ports import MAX_CHUNK_BYTES, Body, ControlPlane, Stream
+from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.volume_copy import Progress, expect, open_copy, open_import, read_archive
 
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between events with a byte count."""
@@ -62,20 +62,28 @@ class VolumeOperations:
             names, [source, target], f"a move from node {source.hostname} to {target.hostname}"
         )
         async with AsyncExitStack() as stack:
-            params = [
-                vs.ImportParams(name=item.name, overwrite=overwrite, labels=item.labels, size=item.size or 0)
-                for item in volumes
-            ]
             # The target makes its checks before any task is stopped.
-            imports = await self._open_imports(stack, target, params, draining=draining)
+            copies, occupied = {}, []
+            for item in volumes:
+                progress = await stack.enter_async_context(self._reporting(item))
+                opening = open_copy(
+                    self._control.open_stream, source, target, item, overwrite=overwrite, progress=progress
+                )
+                try:
+                    copies[item.name] = await stack.enter_async_context(opening)
+                except AlreadyExists:
+                    occupied.append(item.name)
+            if occupied:
+                raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
+            for copied, copy in copies.items():
+                await self._say(f"Copying volume {copied} from {source.hostname} to {target.hostname}")
+                await copy.precopy()
             running = await self._hold(stack, lease, names, source)
-            for volume, stream in zip(volumes, imports, strict=True):
-                await self._say(f"Copying volume {volume.name} from {source.hostname} to {target.hostname}")
-                checksum = await self._read(source, volume, lease, _data_writer(stream))
-                await _finish_archive(stream, checksum)
+            for copy in copies.values():
+                await copy.finish()
             await lease.confirm()
-            for stream in imports:
-                await _commit(stream)
+            for copy in copies.values():
+                await copy.commit()
             moved = ReleaseVolume(names=names, node_id=source.id, holder=lease.holder, moved_to=target.id)
             await self._control.submit(moved)
         await self._wait_running(names, target, running)
@@ -100,21 +108,26 @@ class VolumeOperations:
             moved = f"volume {name} was moved to node {node_name(state, record.moved_to)}"
             await self._emit({"warning": f"{moved}: this is the old copy on {node.hostname}"})
 
+        lease = self._lease((name,), [node], "an export") if stop else None
+
         async def write_delayed(data: bytes) -> None:
+            if lease is not None:
+                lease.check()
             tail.extend(data)
             if len(tail) > WITHHELD_BYTES:
                 await write(bytes(tail[:-WITHHELD_BYTES]))
                 del tail[:-WITHHELD_BYTES]
 
         async with AsyncExitStack() as stack:
-            lease = self._lease((name,), [node], "an export") if stop else None
             if lease is not None:
                 await self._hold(stack, lease, (name,), node)
             elif any(container.running for container in volume.containers):
                 warning = f"volume {name} is in use, so the archive may be inconsistent; --stop prevents that"
                 await self._emit({"warning": warning})
             await self._say(f"Exporting volume {name} from {node.hostname}")
-            await self._read(node, volume, lease, write_delayed)
+            async with self._reporting(volume) as progress:
+                params = vs.VolumeParams(name=name, idle=stop)
+                await read_archive(self._control.open_stream, node, params, write_delayed, progress)
             if lease is not None:
                 await lease.confirm()
         await write(bytes(tail))
@@ -126,14 +139,16 @@ class VolumeOperations:
         features.require(state := await self._control.read_state(), [features.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
-            [stream], checksum = await self._open_imports(stack, node, [params]), vs.Checksum()
+            try:
+                staged = await stack.enter_async_context(open_import(self._control.open_stream, node, params))
+            except AlreadyExists:
+                raise AlreadyExists(occupied_message(state, [params.name], node.id, draining=False)) from None
             async for data in archive:
-                checksum.update(data)
-                await _data_writer(stream)(data)
-            await _finish_archive(stream, msgspec.to_builtins(checksum))
+                await staged.write(data)
+            await staged.finish()
             _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
             await stack.enter_async_context(self._lease((params.name,), [node], "an import").held())
-            await _commit(stream)
+            await staged.commit()
             await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
 
     async def remove(self, name: str, node: Node, *, force: bool = False) -> None:
@@ -143,7 +158,7 @@ class VolumeOperations:
         lease = self._lease((name,), [node], "its removal")
         async with lease.held(), self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
             try:
-                await _expect(stream, "end")
+                await expect(stream, "end")
             except NotFound:
                 if state.volume_on(name, node.id) is None:  # otherwise only the record was left
                     raise
@@ -165,41 +180,23 @@ class VolumeOperations:
         await stack.enter_async_context(lease.held())
         return len(running)
 
-    async def _open_imports(
-        self, stack: AsyncExitStack, node: Node, imports: list[vs.ImportParams], *, draining: bool = False
-    ) -> list[Stream]:
-        """Open a stream for each import. A refusal names every volume that --overwrite would replace."""
-        streams, occupied = [], []
-        for params in imports:
-            opening = self._control.open_stream(node, vs.IMPORT, msgspec.to_builtins(params))
-            try:
-                streams.append(await stack.enter_async_context(opening))
-                await _expect(streams[-1], "ready")
-            except AlreadyExists:
-                occupied.append(params.name)
-        if occupied:
-            state = await self._control.read_state()
-            raise AlreadyExists(occupied_message(state, occupied, node.id, draining=draining))
-        return streams
+    @asynccontextmanager
+    async def _reporting(self, volume: vs.LocalVolume) -> AsyncIterator[Progress]:
+        """Emit the byte counts that the block reports, at most one per `PROGRESS_INTERVAL`."""
+        counts = deque[int](maxlen=1)
 
-    async def _read(self, node: Node, volume: vs.LocalVolume, lease: Lease | None, write: Write) -> Body:
-        """Pass the volume's archive to `write`, and return the checksum that its node computed."""
-        params = msgspec.to_builtins(vs.VolumeParams(name=volume.name, idle=lease is not None))
-        clock = asyncio.get_running_loop().time
-        checksum, reported_at = vs.Checksum(), clock()
-        async with self._control.open_stream(node, vs.EXPORT, params) as stream:
-            while isinstance(data := (message := await stream.recv()).get("data"), bytes):
-                if lease is not None:
-                    lease.check()
-                checksum.update(data)
-                await write(data)
-                if clock() >= reported_at + PROGRESS_INTERVAL:
-                    reported_at = clock()
-                    await self._emit({"volume": volume.name, "bytes": checksum.size, "total": volume.size})
-        expected: Body = msgspec.to_builtins(checksum)
-        if message.get("end") != expected:
-            raise Unavailable(f"the archive from node {node.hostname} was corrupted in transit: try again")
-        return expected
+        async def report() -> None:
+            while True:
+                await asyncio.sleep(PROGRESS_INTERVAL)
+                if counts:
+                    await self._emit({"volume": volume.name, "bytes": counts.pop(), "total": volume.size})
+
+        reporter = asyncio.create_task(report(), name="volume-progress")
+        try:
+            yield counts.append
+        finally:
+            reporter.cancel()
+            await asyncio.gather(reporter, return_exceptions=True)
 
     async def _wait_running(self, names: tuple[str, ...], node: Node, count: int) -> None:
         if not count:
@@ -259,27 +256,3 @@ def _check_replaceable(state: ClusterState, name: str, node: Node, *, stop: bool
         _check_can_restart(state, name, node)
     else:
         _check_unused(state, name, node, "use --stop to stop it while the content is replaced")
-
-
-def _data_writer(stream: Stream) -> Write:
-    async def write(data: bytes) -> None:
-        for start in range(0, len(data), MAX_CHUNK_BYTES):
-            await stream.send({"data": data[start : start + MAX_CHUNK_BYTES]})
-
-    return write
-
-
-async def _expect(stream: Stream, key: str) -> None:
-    if key not in await stream.recv():
-        raise Unavailable(f"the node sent an unexpected message instead of {key!r}: check its version")
-
-
-async def _finish_archive(stream: Stream, checksum: Body) -> None:
-    """End an import's archive, and wait until the node has verified it and flushed it to disk."""
-    await stream.send({"end": checksum})
-    await _expect(stream, "staged")
-
-
-async def _commit(stream: Stream) -> None:
-    await stream.send({"commit": True})
-    await _expect(stream, "end")

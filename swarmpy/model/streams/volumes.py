@@ -40,6 +40,8 @@ class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
     mountpoint: str = ""
     created_at: str = ""
     labels: dict[str, str] = {}
+    options: dict[str, str] = {}
+    """The driver's options. They can hold passwords, so they must not reach API replies or logs."""
     containers: tuple[VolumeContainer, ...] = ()
     size: int | None = None
     """Bytes of disk space used, or None if that was not measured."""
@@ -73,11 +75,15 @@ class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ImportParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The target of an import. `labels` apply if the volume is created; `size` is the disk space needed."""
+    """The target of an import. `size` is the disk space needed.
+
+    `labels` and the driver's `options` apply if the volume is created. Nodes on 0.2.0 ignore `options`.
+    """
 
     name: str
     overwrite: bool = False
     labels: dict[str, str] = {}
+    options: dict[str, str] = {}
     size: int = 0
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import MAX_CHUNK_BYTES, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
@@ -29,6 +29,7 @@ class VolumeStorage:
 
     content: dict[str, bytes] = field(default_factory=dict)
     labels: dict[str, dict[str, str]] = field(default_factory=dict)
+    options: dict[str, dict[str, str]] = field(default_factory=dict)
     staging: list[_Staging] = field(default_factory=list)
     free_bytes: int = 1 << 40
 
@@ -45,10 +46,12 @@ class _Staging:
             if len(self.data) > self.storage.free_bytes:
                 raise VolumeError("cannot extract the archive: No space left on device")
 
-    async def commit(self, name: str, labels: Mapping[str, str], *, overwrite: bool) -> None:
-        if self.storage.content.get(name) and not overwrite:
+    async def commit(self, target: ImportParams) -> None:
+        name = target.name
+        if self.storage.content.get(name) and not target.overwrite:
             raise VolumeError(f"cannot replace the content of volume {name}: Directory not empty")
-        self.storage.labels.setdefault(name, dict(labels))
+        if name not in self.storage.content:
+            self.storage.labels[name], self.storage.options[name] = dict(target.labels), dict(target.options)
         self.storage.content[name] = self.data
 
 
@@ -64,7 +67,13 @@ class SimVolumes:
             for mounted in mounted_volumes(container):
                 self._storage.content.setdefault(mounted, b"")
         return [
-            LocalVolume(name=key, labels=self._storage.labels.get(key, {}), containers=self._containers(key))
+            LocalVolume(
+                name=key,
+                on_disk="device" not in self._storage.options.get(key, {}),
+                labels=self._storage.labels.get(key, {}),
+                options=self._storage.options.get(key, {}),
+                containers=self._containers(key),
+            )
             for key in sorted(self._storage.content)
             if name in ("", key)
         ]
@@ -96,6 +105,7 @@ class SimVolumes:
         if self._storage.content.pop(name, None) is None:
             raise EngineError(f"get {name}: no such volume", missing=True)
         self._storage.labels.pop(name, None)
+        self._storage.options.pop(name, None)
 
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
         """Yield the volume's content at `BYTES_PER_SECOND`."""

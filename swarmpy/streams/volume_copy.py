@@ -1,0 +1,168 @@
+"""The manager's end of the volume streams: lists a node's volumes, and copies one between two nodes.
+
+The source is only read, and the target keeps what it receives in staging space until the commit. A copy that
+is interrupted therefore needs no undoing. Everything here raises ClusterError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Protocol
+
+import msgspec
+
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.objects import Node
+from swarmpy.model.streams import volumes as vs
+from swarmpy.ports import MAX_CHUNK_BYTES, Body, Stream
+
+LIST_TIMEOUT = 30.0
+"""Seconds for one node's listing, which includes connecting and measuring."""
+MAX_LIST_BYTES = 16 << 20
+"""Maximum encoded size of one node's listing, which is enough for some 50,000 volumes."""
+
+OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
+"""`ControlPlane.open_stream`."""
+Progress = Callable[[int], None]
+"""Receives the bytes processed so far in the current pass."""
+
+
+class VolumeCopy(Protocol):
+    """A copy of a volume in progress. Call the methods in this order; `precopy` is optional."""
+
+    async def precopy(self) -> None:
+        """Copy what can be copied while the tasks run. Files may change or vanish meanwhile."""
+
+    async def finish(self) -> None:
+        """Copy the rest, verify it and flush it to disk. Fails if a running container uses the source."""
+
+    async def commit(self) -> None:
+        """Make the copy the content of the target's volume, atomically."""
+
+
+async def find_volumes(
+    open_stream: OpenStream, node: Node, name: str = "", *, sizes: bool = False
+) -> list[vs.LocalVolume]:
+    """Return the node's volume `name`, or all of its volumes."""
+    params, volumes, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), [], 0
+    try:
+        async with asyncio.timeout(LIST_TIMEOUT), open_stream(node, vs.LIST, params) as stream:
+            while "end" not in (message := await stream.recv()):
+                volume = msgspec.convert(message.get("volume"), vs.LocalVolume)
+                if name not in ("", volume.name):  # a move would write to that name on another node
+                    raise msgspec.ValidationError(f"it names another volume than {name}")
+                if (size := size + len(msgspec.msgpack.encode(volume))) > MAX_LIST_BYTES:
+                    raise Unavailable(f"node {node.hostname} has too many volumes to list: remove some there")
+                volumes.append(volume)
+    except TimeoutError:
+        raise Unavailable(
+            f"node {node.hostname} did not list its volumes in time: check its Engine"
+        ) from None
+    except msgspec.ValidationError as error:
+        raise Unavailable(f"node {node.hostname} sent a malformed list of volumes: {error}") from None
+    return volumes
+
+
+@asynccontextmanager
+async def open_copy(
+    open_stream: OpenStream,
+    source: Node,
+    target: Node,
+    volume: vs.LocalVolume,
+    *,
+    overwrite: bool,
+    progress: Progress,
+) -> AsyncIterator[VolumeCopy]:
+    """Begin a copy of the source's `volume`. Leaving the block without a commit changes nothing.
+
+    Entering makes the target's checks: it needs room for `volume.size`, and raises AlreadyExists if it has
+    such a volume that is not empty, unless `overwrite` is set.
+    """
+    vs.check_access(volume)
+    params = vs.ImportParams(
+        name=volume.name,
+        overwrite=overwrite,
+        labels=volume.labels,
+        options=volume.options,
+        size=volume.size or 0,
+    )
+    async with open_import(open_stream, target, params) as staged:
+        yield _FullCopy(open_stream, source, volume.name, staged, progress)
+
+
+class Import:
+    """An `IMPORT` stream whose node is ready for the archive."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream, self._checksum = stream, vs.Checksum()
+
+    async def write(self, data: bytes) -> None:
+        """Send the next part of the archive."""
+        self._checksum.update(data)
+        for start in range(0, len(data), MAX_CHUNK_BYTES):
+            await self._stream.send({"data": data[start : start + MAX_CHUNK_BYTES]})
+
+    async def finish(self) -> None:
+        """End the archive, and wait until the node has verified it and flushed it to disk."""
+        await self._stream.send({"end": msgspec.to_builtins(self._checksum)})
+        await expect(self._stream, "staged")
+
+    async def commit(self) -> None:
+        """Make the archive's files the content of the volume."""
+        await self._stream.send({"commit": True})
+        await expect(self._stream, "end")
+
+
+@asynccontextmanager
+async def open_import(open_stream: OpenStream, node: Node, params: vs.ImportParams) -> AsyncIterator[Import]:
+    """Begin an import, once the node has made its checks."""
+    async with open_stream(node, vs.IMPORT, msgspec.to_builtins(params)) as stream:
+        await expect(stream, "ready")
+        yield Import(stream)
+
+
+async def read_archive(
+    open_stream: OpenStream,
+    node: Node,
+    params: vs.VolumeParams,
+    write: Callable[[bytes], Awaitable[None]],
+    progress: Progress,
+) -> None:
+    """Pass a volume's tar archive to `write`, and verify the checksum that its node computed."""
+    checksum = vs.Checksum()
+    async with open_stream(node, vs.EXPORT, msgspec.to_builtins(params)) as stream:
+        while isinstance(data := (message := await stream.recv()).get("data"), bytes):
+            checksum.update(data)
+            await write(data)
+            progress(checksum.size)
+    if message.get("end") != msgspec.to_builtins(checksum):
+        raise Unavailable(f"the archive from node {node.hostname} was corrupted in transit: try again")
+
+
+async def expect(stream: Stream, key: str) -> None:
+    """Receive the next message, which must have `key`."""
+    if key not in await stream.recv():
+        raise Unavailable(f"the node sent an unexpected message instead of {key!r}: check its version")
+
+
+class _FullCopy:
+    """Implements `VolumeCopy` with one tar archive, which is sent after the tasks have stopped."""
+
+    def __init__(
+        self, open_stream: OpenStream, source: Node, name: str, staged: Import, progress: Progress
+    ) -> None:
+        self._open_stream, self._source, self._name = open_stream, source, name
+        self._staged, self._progress = staged, progress
+
+    async def precopy(self) -> None:
+        pass
+
+    async def finish(self) -> None:
+        params = vs.VolumeParams(name=self._name, idle=True)
+        await read_archive(self._open_stream, self._source, params, self._staged.write, self._progress)
+        await self._staged.finish()
+
+    async def commit(self) -> None:
+        await self._staged.commit()
