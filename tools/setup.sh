@@ -4,7 +4,7 @@
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
 # compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
-# Traefik, Chromium, Prometheus and OpenSSH, and with `vagrant` libvirt and QEMU.
+# PostgreSQL, Traefik, Chromium, Prometheus and OpenSSH, and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -96,6 +96,7 @@ known_packages() {
 # installed here needs to run on this machine by itself.
 apt_install() {
     local policy=/usr/sbin/policy-rc.d blocked="" package status=0
+    local no_database=/etc/postgresql-common/createcluster.d/swarmpy-setup.conf
     if grep -qs "$OURS" "$policy"; then as_root rm -f "$policy"; fi # a setup was killed in the middle
     if [ ! -e "$policy" ]; then
         blocked=1
@@ -105,10 +106,15 @@ apt_install() {
         printf '#!/bin/sh\n# %s\nexit 101\n' "$OURS" | as_root tee "$policy" >/dev/null
         as_root chmod 755 "$policy"
     fi
+    # The package would create a database, and start it at every boot.
+    if [[ " $* " == *" postgresql "* ]]; then
+        echo "create_main_cluster = false" | as_root install -D -m 644 /dev/stdin "$no_database"
+    fi
     refresh_lists
     # shellcheck disable=SC2046 # package names are words
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         -o DPkg::Lock::Timeout=600 $(known_packages "$@") </dev/null 2>&1 | sed 's/^/setup:   /' || status=1
+    as_root rm -f "$no_database"
     if [ -n "$blocked" ]; then
         as_root rm -f "$policy" && trap - EXIT
     fi
@@ -130,6 +136,7 @@ apt_install() {
 missing_for_test() {
     missing_packages
     has shellcheck || echo shellcheck
+    compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || echo postgresql
     has redis-check-rdb || echo redis-tools # it is the server under another name, without a service
     has chromium || printf '%s\n' chromium fonts-inter
     has promtool || printf '%s\n' prometheus promtool # one package in Debian 12, two in later releases

@@ -16,7 +16,8 @@ import json
 import platform
 import subprocess
 import tarfile
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 _PLATFORMS = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "riscv64": "riscv64"}
@@ -53,6 +54,8 @@ class Image:
     command: tuple[str, ...]
     env: tuple[str, ...] = ()
     port: int = 0
+    settings: Mapping[str, object] = field(default_factory=dict)
+    """Further keys of the image's `Config`, which override the others."""
 
 
 def references() -> list[str]:
@@ -73,10 +76,11 @@ def build_archive(busybox: Path) -> bytes:
             for version in (1, 2)
         ),
     ]
-    return _bundle(images)
+    return bundle(images)
 
 
-def _bundle(images: list[Image]) -> bytes:
+def bundle(images: list[Image]) -> bytes:
+    """Return an archive of the images for `docker load`."""
     files: dict[str, bytes] = {}
     manifest = []
     for image in images:
@@ -105,7 +109,7 @@ def _config(image: Image) -> dict[str, object]:
         "architecture": _PLATFORMS.get(platform.machine(), platform.machine()),
         "os": "linux",
         "created": "2024-01-01T00:00:00Z",
-        "config": runtime_config,
+        "config": {**runtime_config, **image.settings},
         "rootfs": {
             "type": "layers",
             "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in image.layers],

@@ -19,6 +19,7 @@ import pytest
 
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
+from tests import postgres
 from tests.uml import machine as uml
 
 TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
@@ -80,6 +81,10 @@ def _uml() -> str:
     return f"needs User-mode Linux, which only Debian on x86-64 packages ({missing[0]})" if missing else ""
 
 
+def _postgres() -> str:
+    return "" if postgres.installation() else "needs postgresql (`make test` installs that when run as root)"
+
+
 def _traefik() -> str:
     return (
         ""
@@ -96,6 +101,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
+    "postgres": _postgres,
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
     "browser": lambda: missing_programs(chromium="chromium"),
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
