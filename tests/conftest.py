@@ -6,6 +6,7 @@ import signal
 
 pytest_plugins = [
     "pytester",
+    "tests.plugins.debian13",
     "tests.plugins.event_loops",
     "tests.plugins.hypothesis_profiles",
     "tests.plugins.pickle_guard",

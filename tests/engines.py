@@ -1,12 +1,15 @@
-"""`make test-engines`: the Engine contracts and the end-to-end cases of `make test`, on newer Docker Engines.
+"""Docker Engines of other Debian releases, unpacked into ~/.cache/swarmpy-engines. Nothing is installed.
 
-Each Engine is unpacked from another Debian release into ~/.cache/swarmpy-engines and put first on PATH; nothing is
-installed. Arguments are passed to pytest.
+python -m tests.engines --fetch     unpack Debian 13's, for the fixtures in tests/plugins/debian13.py
+python -m tests.engines [ARGS]      `make test-engines`: run the Engine contracts and the end-to-end cases of
+                                    `make test` with each Engine first on PATH. ARGS are passed to pytest.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -15,37 +18,52 @@ from pathlib import Path
 
 from tests import debian
 
-SUITES = ("trixie", "sid")
+DEBIAN_13 = "trixie"
+SUITES = (DEBIAN_13, "sid")
 """Engine 26, and Debian's newest. $SWARMPY_ENGINE_SUITES names others."""
-PACKAGES = ("docker.io", "docker-cli", "containerd")
+PACKAGES = ("docker.io", "docker-cli", "containerd", "docker-buildx", "docker-compose")
 """Not runc, whose newer builds need a newer glibc than Debian 12's."""
 CACHE = Path.home() / ".cache" / "swarmpy-engines"
+
+
+def is_unpacked(name: str) -> bool:
+    """Return whether the cache has all of a suite's packages."""
+    return all((CACHE / name / "usr/share/doc" / package).exists() for package in PACKAGES)
 
 
 def unpacked(name: str) -> Path:
     """Return the directory that contains a suite's Engine. Raises DownloadError."""
     directory = CACHE / name
-    if directory.is_dir():
-        return directory
-    print(f"Downloading the Engine of Debian {name}", flush=True)
     CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # checkouts share the cache
+        if not is_unpacked(name):
+            _unpack(name, directory)
+    return directory
+
+
+def _unpack(name: str, directory: Path) -> None:
+    print(f"Downloading the Engine of Debian {name}", flush=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as place, debian.suite(name) as suite:
         root = Path(place, "root")
         for package in PACKAGES:
             subprocess.run(["dpkg-deb", "--extract", suite.download(package, Path(place)), root], check=True)
         (root / "usr/bin/docker-init").unlink(missing_ok=True)  # a link to a package that is not unpacked
+        shutil.rmtree(directory, ignore_errors=True)
         root.rename(directory)
-    return directory
 
 
 def main(arguments: list[str]) -> int:
     results = []
-    for name in os.environ.get("SWARMPY_ENGINE_SUITES", "").split() or SUITES:
+    fetch_only = arguments == ["--fetch"]
+    for name in [DEBIAN_13] if fetch_only else os.environ.get("SWARMPY_ENGINE_SUITES", "").split() or SUITES:
         try:
             directory = unpacked(name)
-        except debian.DownloadError as error:
+        except (debian.DownloadError, OSError) as error:
             print(f"The Engine of Debian {name} could not be downloaded: {error}", file=sys.stderr)
             return 2
+        if fetch_only:
+            return 0
         # With CI set, a skipped test fails the run, since it would prove nothing about this Engine.
         environment = os.environ | {
             "PATH": f"{directory}/usr/sbin:{directory}/usr/bin:{os.environ['PATH']}",

@@ -4,7 +4,7 @@
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
 # compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
-# PostgreSQL, Traefik, Chromium, Prometheus and OpenSSH, and with `vagrant` libvirt and QEMU.
+# PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH and Debian 13's Engine, and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -282,6 +282,11 @@ install_traefik() {
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
 }
 
+# Unpacked into a cache, beside the machine's own Engine.
+fetch_debian13_engine() {
+    .venv/bin/python -m tests.engines --fetch || warn "the tests on Debian 13's Engine will be skipped"
+}
+
 if [ "${1:-}" = qemu ]; then
     install_or_fail missing_for_qemu "virtual machines"
     exit 0
@@ -293,6 +298,7 @@ esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
 if [ "${1:-}" = test ]; then install_traefik; fi
+if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true

@@ -49,7 +49,7 @@ _ROLES = ("manager", "worker")
 def run_swarmpy(lab: Lab, node: Node, *args: str) -> str:
     """Run `swarmpy` on a node and return its stdout. Raises LabError with its output on failure."""
     command = nsenter_command(nodes.require_running(lab, node), [sys.executable, "-m", "swarmpy", *args])
-    return run(command, env=nodes.environment())
+    return run(command, env=nodes.environment(lab))
 
 
 def node_states(lab: Lab, via: Node) -> dict[str, str]:

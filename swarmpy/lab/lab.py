@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.lab import cgroups, cluster, engine_client, images, layout, network, nodes, preflight
+from swarmpy.lab import cgroups, cluster, engine_client, engines, images, layout, network, nodes, preflight
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, REGISTRY, SWITCH, Lab, Node
 from swarmpy.lab.processes import (
@@ -31,7 +31,7 @@ ProgressCallback = Callable[[str], None]
 """Receives progress messages, one line per call."""
 
 
-def up(
+def up(  # noqa: PLR0913 - a keyword for each flag of `lab up`
     name: str,
     report: ProgressCallback,
     *,
@@ -41,19 +41,26 @@ def up(
     host_link: bool = False,
     balancer: str = "auto",
     owned: bool = False,
+    engine_dir: Path | None = None,
 ) -> Lab:
     """Create a lab and wait until every node is Ready. On any failure, the lab is removed.
 
     `owned` means that this process will remove the lab; if it is killed first, the next `up` does. Raises
     LabError, or KeyboardInterrupt when interrupted.
     """
-    preflight.check_host()
+    if engine_dir is not None:
+        engine_dir = Path(os.path.realpath(engine_dir))
+    preflight.check_host(engine_dir)
+    if engine_dir is not None:
+        report(f"using {engines.check(engine_dir, nodes.PRIVATE_DIRS)} from {engine_dir}")
     if balancer == "ipvs":
         preflight.check_ipvs()
     _remove_orphaned_labs(report)
     current = identify(os.getpid())
     owner = (current.pid, current.start_time) if owned else None
-    lab = layout.create(name, managers, workers, cluster=with_cluster, balancer=balancer, owner=owner)
+    lab = layout.create(
+        name, managers, workers, cluster=with_cluster, balancer=balancer, owner=owner, engine_dir=engine_dir
+    )
     try:
         with layout.locked(lab.folder / "lab.json"):
             _bring_up(lab, report, host_link=host_link)
@@ -77,6 +84,8 @@ def _remove_orphaned_labs(report: ProgressCallback) -> None:
 
 def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     layout.create_mount_points(nodes.MOUNT_POINTS)
+    if lab.engine_dir is not None:
+        engines.link_plugins(lab.engine_dir, engines.config_dir(lab))
     driver = nodes.detect_storage_driver(lab.folder)
     switch_node = lab.node(SWITCH)
     nodes.prepare(lab, switch_node, driver=driver)
@@ -97,14 +106,14 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
         report(f"{node.name:4} {node.address:12} {_describe_node(node)}")
 
     _run_parallel(bring_up_node, [node for node in lab.nodes if node.name != SWITCH])
-    engines = [nodes.engine_socket(lab, node) for node in lab.members]
+    sockets = [nodes.engine_socket(lab, node) for node in lab.members]
     # Push under the plain name for users, and under library/, where Engines look up unqualified names.
     for repository in ("registry:5000", "registry:5000/library"):
         _run_parallel(
-            partial(engine_client.push_image, engines[0], repository=repository), images.references()
+            partial(engine_client.push_image, sockets[0], repository=repository), images.references()
         )
     # Pulling records the digest, so that each Engine recognizes `web:1@sha256:...` as the same image.
-    _run_parallel(_pull_all, engines)
+    _run_parallel(_pull_all, sockets)
     report(f"images loaded into every Engine and registry:5000: {' '.join(images.references())}")
 
 
@@ -258,7 +267,7 @@ def heal(lab: Lab) -> None:
 
 
 def node_command(lab: Lab, node: Node, command: Sequence[str]) -> list[str]:
-    """Return the command line that runs `command` inside the node. Run it with `nodes.environment()`."""
+    """Return the command line that runs `command` inside the node. Run it with `nodes.environment(lab)`."""
     return nsenter_command(nodes.require_running(lab, node), command)
 
 
@@ -273,7 +282,7 @@ def run_on_node(
         text=True,
         timeout=timeout * timeout_scale(),
         input=text,
-        env=nodes.environment(),
+        env=nodes.environment(lab),
     )
 
 

@@ -78,6 +78,8 @@ class Lab:
     """(PID, start time) of the process that must remove the lab, such as a test run. None for a manual
     lab.
     """
+    engine_dir: Path | None = None
+    """Where the nodes' Engine is unpacked. None for the host's."""
 
     def node(self, name: str) -> Node:
         """Return the node called `name`. Raises LabError."""
@@ -160,6 +162,7 @@ def create(
     cluster: bool,
     balancer: str = "auto",
     owner: tuple[int, int] | None = None,
+    engine_dir: Path | None = None,
 ) -> Lab:
     """Reserve the name and a free subnet, and save the layout. Raises LabError if the name is taken."""
     plan(name, managers, workers, subnet=0, cluster=cluster)
@@ -174,11 +177,10 @@ def create(
         if not free:
             raise LabError("the limit of 256 labs is reached; remove one first")
         lab = plan(name, managers, workers, subnet=free[0], cluster=cluster, balancer=balancer)
-        lab = replace(lab, owner=owner)
+        lab = replace(lab, owner=owner, engine_dir=engine_dir)
         lab.folder.mkdir(mode=0o700)
-        record = asdict(lab) | {"folder": str(lab.folder)}
         try:
-            (lab.folder / "lab.json.new").write_text(json.dumps(record, indent=1))
+            (lab.folder / "lab.json.new").write_text(json.dumps(asdict(lab), indent=1, default=str))
         except OSError:  # e.g. a full disk
             shutil.rmtree(lab.folder)
             raise

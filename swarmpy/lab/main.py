@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.lab import interrupts, layout, network, nodes, preflight
@@ -68,17 +69,7 @@ def _build_parser() -> DockerStyleParser:
         sub.set_defaults(verb=verb)
         return sub
 
-    up = add("up", _up, "create a lab and wait until every node is Ready")
-    up.add_argument("--managers", type=int, default=3, metavar="N", help="default: %(default)s")
-    up.add_argument("--workers", type=int, default=2, metavar="N", help="default: %(default)s")
-    up.add_argument(
-        "--no-cluster", action="store_true", help="start only the Docker Engines, without swarmpy"
-    )
-    up.add_argument("--host-link", action="store_true", help="make node addresses reachable from this host")
-    up.add_argument(
-        "--balancer", choices=layout.BALANCERS, default="auto",
-        help="load balancer for services (default: %(default)s, see swarmpy daemon --help)",
-    )  # fmt: skip
+    _add_up_flags(add("up", _up, "create a lab and wait until every node is Ready"))
     add("down", _down, "remove a lab and all its resources")
     add("status", _status, "show the state of each node")
     execute = add("exec", _exec, "run a command inside a node: exec NODE -- CMD...")
@@ -112,6 +103,23 @@ def _build_parser() -> DockerStyleParser:
     return parser
 
 
+def _add_up_flags(up: argparse.ArgumentParser) -> None:
+    up.add_argument("--managers", type=int, default=3, metavar="N", help="default: %(default)s")
+    up.add_argument("--workers", type=int, default=2, metavar="N", help="default: %(default)s")
+    up.add_argument(
+        "--no-cluster", action="store_true", help="start only the Docker Engines, without swarmpy"
+    )
+    up.add_argument("--host-link", action="store_true", help="make node addresses reachable from this host")
+    up.add_argument(
+        "--balancer", choices=layout.BALANCERS, default="auto",
+        help="load balancer for services (default: %(default)s, see swarmpy daemon --help)",
+    )  # fmt: skip
+    up.add_argument(
+        "--engine-dir", type=Path, metavar="DIR",
+        help="run the Docker Engine, docker CLI and plugins unpacked in DIR (default: the host's)",
+    )  # fmt: skip
+
+
 def _progress_printer() -> Callable[[str], None]:
     started = time.monotonic()
     lock = threading.Lock()
@@ -133,6 +141,7 @@ def _up(args: argparse.Namespace) -> int:
         with_cluster=not args.no_cluster,
         host_link=args.host_link,
         balancer=args.balancer,
+        engine_dir=args.engine_dir,
     )
     flag = "" if lab.name == layout.DEFAULT_NAME else f" --name {lab.name}"
     print(f"lab {lab.name} is up. Try:")
@@ -168,7 +177,7 @@ def _exec(args: argparse.Namespace) -> int:
     lab = layout.load(args.name)
     command = labs.node_command(lab, lab.node(args.node), argv)
     sys.stdout.flush()
-    os.execvpe(command[0], command, nodes.environment())  # noqa: S606 - hands over the terminal and signals
+    os.execvpe(command[0], command, nodes.environment(lab))  # noqa: S606 - hands over the terminal and signals
 
 
 def _env(args: argparse.Namespace) -> int:

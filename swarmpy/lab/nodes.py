@@ -12,13 +12,15 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import swarmpy
-from swarmpy.lab import cgroups, engine_client, layout
+from swarmpy.lab import cgroups, engine_client, engines, layout
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import Process, log_tail, read_pid_file, run, spawn, wait_until, write_pid_file
 
 PROGRAMS = ("engine", "daemon")
 MOUNT_POINTS = ("/var/lib/docker", "/var/lib/swarmpy", "/var/log/swarmpy")
+PRIVATE_DIRS = (*MOUNT_POINTS, "/run", "/proc", "/sys")
+"""Directories in which a node does not see the host's files."""
 _BCRYPT = "$2y$05$CCCCCCCCCCCCCCCCCCCCC..gW2XyDCKbuE5UXrgvB9KCQKDwf/Sui"
 """bcrypt hash of `layout.AUTH_REGISTRY_PASSWORD`. The registry supports no other hash."""
 
@@ -59,11 +61,11 @@ def log_path(lab: Lab, node: Node, component: str) -> Path:
     return lab.node_dir(node) / "log" / f"{component}.log"
 
 
-def environment() -> dict[str, str]:
+def environment(lab: Lab | None = None) -> dict[str, str]:
     """Return the environment for processes in a node.
 
-    Puts swarmpy first on PATH and drops variables that point to another cluster or to a proxy, which nodes
-    cannot reach.
+    Puts swarmpy first on PATH, then the Engine of `lab`, and drops variables that point to another cluster or
+    to a proxy, which nodes cannot reach.
     """
     excluded_prefixes = ("SWARMPY_", "DOCKER_")
     env = {
@@ -71,6 +73,8 @@ def environment() -> dict[str, str]:
         for k, v in os.environ.items()
         if not (k.startswith(excluded_prefixes) or k.lower().endswith("_proxy"))
     }
+    if lab is not None:
+        env |= engines.variables(lab)
     system = env.get("PATH", "/usr/bin:/bin")
     env["PATH"] = f"{Path(sys.executable).parent}:{system}:/usr/sbin:/sbin"
     env["PYTHONPATH"] = str(Path(swarmpy.__file__).parent.parent)
@@ -218,7 +222,7 @@ def _start_program(lab: Lab, node: Node, component: str, command: list[str], soc
         raise LabError(f"the {component} of node {node.name} is already running")
     log = log_path(lab, node, component)
     procs_files = cgroups.procs_files(_cgroup(lab, node))
-    process = spawn(init, command, log=log, procs=procs_files, env=environment())
+    process = spawn(init, command, log=log, procs=procs_files, env=environment(lab))
     write_pid_file(lab.node_dir(node) / f"{component}.pid", process)
     if socket is None:
         return

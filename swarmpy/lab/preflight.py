@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 from swarmpy.adapters.ipvs import kernel
+from swarmpy.lab import engines
 from swarmpy.lab.errors import LabError
 from swarmpy.ports import NetworkError
 
@@ -33,12 +34,13 @@ SWARMPY = shlex.quote(str(Path(sys.executable).parent / "swarmpy"))
 SUDO_HINT = f"run it with sudo: sudo {SWARMPY} lab ..."
 
 
-def check_host() -> None:
+def check_host(engine_dir: Path | None = None) -> None:
     """Raise LabError if the host lacks the privileges, packages or kernel features that a lab needs."""
     if os.geteuid() != 0:
         raise LabError(f"the lab needs root to create namespaces and network links; {SUDO_HINT}")
     os.environ["PATH"] = f"{os.environ.get('PATH', '')}:{_SYSTEM_PATH}"  # sudo and cron set a minimal PATH
-    missing = sorted({pkg for name, pkg in _REQUIRED_PROGRAMS.items() if shutil.which(name) is None})
+    path = None if engine_dir is None else f"{engines.search_path(engine_dir)}:{os.environ['PATH']}"
+    missing = sorted({pkg for name, pkg in _REQUIRED_PROGRAMS.items() if not shutil.which(name, path=path)})
     if "busybox-static" not in missing and not is_static(find_busybox()):
         missing.append("busybox-static")
     if missing:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from swarmpy.lab import engines
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab
 from swarmpy.lab.processes import poll_delay, timeout_scale
@@ -30,23 +31,29 @@ class Cluster:
 
     # -------------------------------------------------- commands
 
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that select the docker CLI and the plugins of the lab's Engine."""
+        return engines.variables(self.lab)
+
     def swarmpy(
         self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
     ) -> CommandResult:
         """Run the swarmpy CLI against a node's daemon."""
         host = {"SWARMPY_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run([sys.executable, "-m", "swarmpy", *args], host, check, seconds, stdin)
+        return _run([sys.executable, "-m", "swarmpy", *args], self.variables | host, check, seconds, stdin)
 
     def docker(
         self, *args: str, node: str = "m1", check: bool = True, seconds: float = 45, stdin: str = ""
     ) -> CommandResult:
         """Run the docker CLI against a node's swarmpy daemon."""
         host = {"DOCKER_HOST": self.socket(node, "SWARMPY_HOST")}
-        return _run(["docker", *args], host, check, seconds, stdin)
+        return _run(["docker", *args], self.variables | host, check, seconds, stdin)
 
     def engine(self, *args: str, node: str, check: bool = True) -> CommandResult:
         """Run the docker CLI directly against a node's Engine."""
-        return _run(["docker", *args], {"DOCKER_HOST": self.socket(node, "ENGINE_HOST")}, check, 45)
+        host = {"DOCKER_HOST": self.socket(node, "ENGINE_HOST")}
+        return _run(["docker", *args], self.variables | host, check, 45)
 
     def exec_on(self, node: str, *args: str, check: bool = True) -> CommandResult:
         """Run a program on a node."""

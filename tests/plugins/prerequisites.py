@@ -19,7 +19,7 @@ import pytest
 
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
-from tests import postgres
+from tests import engines, postgres
 from tests.uml import machine as uml
 
 TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
@@ -93,11 +93,18 @@ def _traefik() -> str:
     )
 
 
+def _debian13() -> str:
+    if engines.is_unpacked(engines.DEBIAN_13):
+        return ""
+    return "needs Debian 13's Engine, docker CLI, buildx and Compose (`make test` downloads them on Debian)"
+
+
 CHECKS: dict[str, Callable[[], str]] = {
     "lab": _lab,
     "uml": _uml,
     "root": _root,
     "docker_cli": _docker_cli,
+    "debian13": _debian13,
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
