@@ -11,14 +11,12 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.client.daemon_errors import rewrite_docker_commands
+from swarmpy.client.errors import CommandError, DaemonUnreachableError, rewrite_docker_commands
 from swarmpy.client.http1 import ProtocolError, Response, send_request
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
 """Response timeout in seconds. The daemon's own timeout is 20 s, but a join may take the full 60 s."""
-START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 
 
 class ApiError(CommandError):
@@ -30,16 +28,6 @@ class ApiError(CommandError):
         self.text = text
         self.details = details or {}
         """The full JSON body."""
-
-
-class DaemonUnreachableError(CommandError):
-    """No daemon is listening at the address."""
-
-    def __init__(self, host: str, message: str = "") -> None:
-        super().__init__(
-            message
-            or f"Cannot connect to the swarmpy daemon at {host}. Is it running? Start it with {START_HINT}."
-        )
 
 
 def resolve_host(flag: str) -> str:

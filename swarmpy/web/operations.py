@@ -6,8 +6,8 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 
-from swarmpy.cli.commands.service.spec import refuse_manual_count
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.autoscale import refuse_manual_count
+from swarmpy.client.errors import CommandError
 from swarmpy.web import specs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 

@@ -14,9 +14,8 @@ from typing import Any
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
-from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import REQUEST_TIMEOUT, Client
-from swarmpy.client.daemon_errors import rewrite_docker_commands
+from swarmpy.client.errors import CommandError, rewrite_docker_commands
 
 Json = dict[str, Any]
 UNREACHABLE = 502

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, escape_message
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.errors import CommandError
 
 PADDING = 3
 MIN_COLUMN_WIDTH = 10

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.cli.commands.service.logs import STDERR, STDOUT, SYSTEM_ERR, read_frames
 from swarmpy.cli.format.human import escape_control, short_id, truncate
-from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client, path_segment
+from swarmpy.client.errors import CommandError
+from swarmpy.client.frames import STDERR, STDOUT, SYSTEM_ERR, read_frames
 
 MAX_LINES = 10
 MAX_LINE_LENGTH = 1000

@@ -15,8 +15,9 @@ from swarmpy.cli.format.human import (
     truncate,
 )
 from swarmpy.cli.format.output import print_list, warn
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.errors import CommandError
 
 ERROR_WIDTH = 30
 _HEADERS = {"ID": "ID", "Name": "NAME", "Image": "IMAGE", "Node": "NODE", "DesiredState": "DESIRED STATE",

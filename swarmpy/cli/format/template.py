@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.format.fields import ZERO_VALUES, is_optional_field
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.errors import CommandError
 from swarmpy.gotemplate import errors
 from swarmpy.gotemplate.evaluator import reject_missing, render
 from swarmpy.gotemplate.format_functions import FORMAT_FUNCTIONS, HEADER_FUNCTIONS

@@ -9,14 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-
-class CommandError(Exception):
-    """A command failure, with a message for stderr and an exit code."""
-
-    def __init__(self, message: str, code: int = 1) -> None:
-        super().__init__(message)
-        self.message = message
-        self.code = code
+from swarmpy.client.errors import CommandError as CommandError  # noqa: PLC0414  exported with the other errors
 
 
 class FlagError(Exception):

@@ -10,8 +10,9 @@ import sys
 from contextlib import suppress
 from threading import Thread
 
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import START_HINT, resolve_host, socket_path
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import resolve_host, socket_path
+from swarmpy.client.errors import START_HINT, CommandError
 from swarmpy.client.ssh.multiplexer import GREETING, Frame, Multiplexer, ProtocolError
 
 

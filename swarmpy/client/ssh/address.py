@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.errors import CommandError
 
 SCHEME = "ssh://"
 _USER = re.compile(r"\w[\w.@+-]*", re.ASCII)

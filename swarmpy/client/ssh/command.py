@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
-from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.errors import CommandError
 from swarmpy.client.ssh.address import SshAddress
 
 EXIT_SSH_FAILED = 255

@@ -14,8 +14,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import IO
 
-from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.client.api import DaemonUnreachableError
+from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.client.ssh.address import SshAddress
 from swarmpy.client.ssh.command import start_ssh, stop_ssh, swarmpy_command, swarmpy_failure
 from swarmpy.client.ssh.multiplexer import GREETING, GREETING_PREFIX, Frame, Multiplexer, ProtocolError

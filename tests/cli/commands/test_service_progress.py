@@ -14,10 +14,11 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.commands.service.logs import parse_since, read_frames
+from swarmpy.cli.commands.service.logs import parse_since
 from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
+from swarmpy.client.frames import read_frames
 from tests.cli.conftest import Run, start
 from tests.cli.fake_cluster import NODE_X
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon, Handler

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.cli.parser.argparse_errors import exit_code_for
-from swarmpy.client.daemon_errors import rewrite_docker_commands
+from swarmpy.client.errors import rewrite_docker_commands
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 

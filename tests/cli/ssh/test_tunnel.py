@@ -16,7 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.client.api import Client, DaemonUnreachableError
+from swarmpy.client.api import Client
+from swarmpy.client.errors import DaemonUnreachableError
 from swarmpy.client.ssh import tunnel
 from swarmpy.client.ssh.multiplexer import WINDOW
 from tests.cli.conftest import Run, start

@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 
 from swarmpy.cli.commands.service.outcome import idle_rollback_warning, paused_update_warning
-from swarmpy.cli.commands.service.spec import refuse_manual_count
 from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
+from swarmpy.client.autoscale import refuse_manual_count
 
 _HEADERS = {
     "ID": "ID",

@@ -7,7 +7,6 @@ the message starts with its node, service and task IDs.
 from __future__ import annotations
 
 import re
-import struct
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -19,12 +18,9 @@ from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.tasks import NameResolver
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.client.frames import STDERR, STDOUT, SYSTEM_ERR, read_frames
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
-FRAME_HEADER = struct.Struct(">BxxxI")
-STDOUT, STDERR, SYSTEM_ERR = 1, 2, 3
-MAX_FRAME_SIZE = 64 * 1024 * 1024
-"""Maximum frame size in bytes. A larger length means that the stream is not framed."""
 _ID_KEYS = ("com.docker.swarm.node.id", "com.docker.swarm.service.id", "com.docker.swarm.task.id")
 
 
@@ -56,25 +52,6 @@ def parse_tail(text: str) -> str:
             f'invalid value for "tail": "{text}" must be a number of lines (at most 999999999) or "all"'
         )
     return text
-
-
-def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Split a byte stream into (stream, message) frames. Raises CommandError for invalid framing."""
-    buffer = bytearray()
-    for chunk in chunks:
-        buffer += chunk
-        offset = 0
-        while (start := offset + FRAME_HEADER.size) <= len(buffer):
-            stream, length = FRAME_HEADER.unpack_from(buffer, offset)
-            if stream > SYSTEM_ERR or length > MAX_FRAME_SIZE:
-                raise CommandError(f"Unrecognized input header: {stream}")
-            if start + length > len(buffer):
-                break
-            offset = start + length
-            yield stream, bytes(buffer[start:offset])
-        del buffer[:offset]
-    if buffer:
-        raise CommandError("the log stream from the daemon ended in the middle of a line")
 
 
 def logs(parsed: ParsedArgs) -> int:

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from swarmpy.cli.parser.definitions import CommandError, Flag, ParsedArgs
+from swarmpy.cli.parser.definitions import Flag, ParsedArgs
 
 SECOND = 1_000_000_000
 VOLUME_AFFINITY_LABEL = "io.swarmpy.volume-affinity"
-AUTOSCALE_LABEL = "io.swarmpy.autoscale"
 Spec = dict[str, Any]
 
 # Setting any field of one of these objects sends the whole object, filled with Docker's defaults.
@@ -86,12 +85,3 @@ def _fill_defaults(spec: Spec, path: str) -> None:
     target = ensure_section(spec, parent_path)
     if target.get(name) is None:
         target[name] = dict(DEFAULTS[path])
-
-
-def refuse_manual_count(*specs: Spec) -> None:
-    """Raise CommandError if all of `specs` are autoscaled: the daemon would keep the present count."""
-    if all(AUTOSCALE_LABEL in (spec.get("Labels") or {}) for spec in specs):
-        raise CommandError(
-            "the service is autoscaled, so its replica count cannot be set: change min and max with "
-            "`swarmpy service update --autoscale`, or use `--autoscale none --replicas N`"
-        )

@@ -27,7 +27,6 @@ from swarmpy.cli.commands.service.spec import (
     apply_volume_affinity,
     ensure_section,
     get_field,
-    refuse_manual_count,
     set_field,
 )
 from swarmpy.cli.format.human import escape_control
@@ -36,6 +35,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
+from swarmpy.client.autoscale import refuse_manual_count
 from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"

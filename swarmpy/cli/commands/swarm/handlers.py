@@ -8,8 +8,9 @@ from typing import Any
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import Client, DaemonUnreachableError, is_remote
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import Client, is_remote
+from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host.versions import kernel_problem
 
 DEFAULT_PORT = "2377"

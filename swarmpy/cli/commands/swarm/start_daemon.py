@@ -11,8 +11,8 @@ import sys
 import time
 
 from swarmpy.cli.format.output import warn
-from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.client.api import DEFAULT_HOST, Client, DaemonUnreachableError, socket_path
+from swarmpy.client.api import DEFAULT_HOST, Client, socket_path
+from swarmpy.client.errors import CommandError, DaemonUnreachableError
 
 UNIT = "swarmpy.service"
 SYSTEMD_RUN_DIR = "/run/systemd/system"

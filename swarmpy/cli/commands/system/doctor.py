@@ -11,15 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.cli.format.output import echo
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import (
-    DEFAULT_HOST,
-    Client,
-    DaemonUnreachableError,
-    is_remote,
-    resolve_host,
-    socket_path,
-)
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, resolve_host, socket_path
+from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, STATE_DIR, engine_config

@@ -59,7 +59,7 @@ GROUP = CommandGroup(
         Command(
             "dashboard",
             "Serve a web UI for the cluster on this machine",
-            "swarmpy.web.command:dashboard",
+            "swarmpy.cli.commands.system.dashboard:dashboard",
             flags=(
                 Flag("port", UINT, "Port to listen on, on 127.0.0.1 (default: any free port)", short="p"),
                 Flag("read-only", BOOL, "Refuse all changes to the cluster"),

@@ -1,4 +1,4 @@
-"""Rewriting of `docker` command hints in daemon errors.
+"""The errors that a client reports, and the rewriting of `docker` command hints in the daemon's.
 
 The API returns Docker's exact messages because clients match on them. The CLI rewrites hints such as `docker
 swarm init` to the swarmpy equivalent before printing.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 _TOP_LEVEL_COMMANDS = "init|join|join-token|leave"
 """Subcommands of `docker swarm` that are top-level commands in swarmpy."""
 _COMMAND_GROUPS = "swarm|node|service|network|stack|secret|config|info"
@@ -18,3 +19,22 @@ _COMMAND_GROUP_RE = re.compile(rf"\bdocker (?=(?:{_COMMAND_GROUPS})\b)")
 def rewrite_docker_commands(text: str) -> str:
     """Replace Swarm commands in `text` with swarmpy's. Engine commands such as `docker run` are kept."""
     return _COMMAND_GROUP_RE.sub("swarmpy ", _SWARM_COMMAND_RE.sub("swarmpy ", text))
+
+
+class CommandError(Exception):
+    """A command failure, with a message for stderr and an exit code."""
+
+    def __init__(self, message: str, code: int = 1) -> None:
+        super().__init__(message)
+        self.message = message
+        self.code = code
+
+
+class DaemonUnreachableError(CommandError):
+    """No daemon is listening at the address."""
+
+    def __init__(self, host: str, message: str = "") -> None:
+        super().__init__(
+            message
+            or f"Cannot connect to the swarmpy daemon at {host}. Is it running? Start it with {START_HINT}."
+        )

@@ -9,8 +9,9 @@ import socket
 import sys
 
 from swarmpy.cli.format.output import echo, warn
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.errors import CommandError
 from swarmpy.web.server import Dashboard
 
 LOOPBACK = "127.0.0.1"

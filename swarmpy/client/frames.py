@@ -1,0 +1,32 @@
+"""Docker's multiplexed stream format: each frame is an 8-byte header (stream, length) and a message."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator
+
+from swarmpy.client.errors import CommandError
+
+FRAME_HEADER = struct.Struct(">BxxxI")
+STDOUT, STDERR, SYSTEM_ERR = 1, 2, 3
+MAX_FRAME_SIZE = 64 * 1024 * 1024
+"""Maximum frame size in bytes. A larger length means that the stream is not framed."""
+
+
+def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Split a byte stream into (stream, message) frames. Raises CommandError for invalid framing."""
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        offset = 0
+        while (start := offset + FRAME_HEADER.size) <= len(buffer):
+            stream, length = FRAME_HEADER.unpack_from(buffer, offset)
+            if stream > SYSTEM_ERR or length > MAX_FRAME_SIZE:
+                raise CommandError(f"Unrecognized input header: {stream}")
+            if start + length > len(buffer):
+                break
+            offset = start + length
+            yield stream, bytes(buffer[start:offset])
+        del buffer[:offset]
+    if buffer:
+        raise CommandError("the log stream from the daemon ended in the middle of a line")
