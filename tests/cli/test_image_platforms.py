@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from swarmpy.cli.commands.service.image_registry import resolve_image
 from swarmpy.cli.commands.stack.deploy import IMAGE_LABEL, _pin_images
-from swarmpy.cli.image_registry import resolve_image
 from swarmpy.client.api import Client
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.service import drop_stale_platforms

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 
 from swarmpy.cli.commands.service.logs import parse_since
-from swarmpy.cli.commands.service.progress import ProgressWriter, ServiceProgress, render_bar
+from swarmpy.cli.commands.service.progress import ServiceProgress
+from swarmpy.cli.format.progress import ProgressWriter, render_bar
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_frames

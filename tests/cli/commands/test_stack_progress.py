@@ -4,8 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.cli.commands.stack import deploy, progress
-from swarmpy.cli.commands.stack.progress import RolloutProgress
+from swarmpy.cli.commands.service import rollout as progress
+from swarmpy.cli.commands.service.rollout import RolloutProgress
+from swarmpy.cli.commands.stack import deploy
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.parser.structured_values import parse_file_reference
 

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from swarmpy.cli.commands.service.progress import ProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import align_columns, echo, warn
+from swarmpy.cli.format.progress import ProgressWriter
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import NODE_W, FakeDaemon
 

@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.adapters.docker import decoding
 from swarmpy.api.proxy import passthrough
-from swarmpy.cli import image_registry
+from swarmpy.cli.commands.service import image_registry
 from swarmpy.cli.format.template import Template
 from swarmpy.cli.format.template import TemplateError as FormatError
 from swarmpy.cli.parser import values

@@ -12,9 +12,9 @@ from typing import Any
 
 from swarmpy import __version__
 from swarmpy.cli.commands.node.handlers import add_labels, fetch_node
-from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.cli.ssh.shell import RemoteShell, root_shell

@@ -119,7 +119,7 @@ def inspect(parsed: ParsedArgs) -> int:
 
 def ps(parsed: ParsedArgs) -> int:
     """List the tasks of the given nodes, or of the local node by default."""
-    from swarmpy.cli.format.tasks import print_tasks
+    from swarmpy.cli.commands.task_table import print_tasks
 
     client = Client(parsed.host)
     failures: list[str] = []

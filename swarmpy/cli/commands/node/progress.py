@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.commands.service.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
+from swarmpy.cli.format.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, Client
 

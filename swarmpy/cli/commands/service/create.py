@@ -46,7 +46,7 @@ def create(parsed: ParsedArgs) -> int:
         from swarmpy.cli.credentials import auth_header
 
         auth = auth_header(parsed.args[0])
-    from swarmpy.cli.image_registry import resolve_image
+    from swarmpy.cli.commands.service.image_registry import resolve_image
 
     resolve_image(client, spec, auth, query_registry=not parsed.get_bool("no-resolve-image"))
     headers = {"X-Registry-Auth": auth} if auth else None

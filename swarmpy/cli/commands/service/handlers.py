@@ -172,7 +172,7 @@ def _resolve_service_ids(client: Client, references: list[str]) -> tuple[list[st
 def ps(parsed: ParsedArgs) -> int:
     """List the tasks of services."""
     from swarmpy.cli.commands.node.handlers import local_node_id
-    from swarmpy.cli.format.tasks import print_tasks
+    from swarmpy.cli.commands.task_table import print_tasks
 
     client = Client(parsed.host)
     ids, missing = _resolve_service_ids(client, parsed.args)

@@ -14,8 +14,8 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import unquote_plus
 
+from swarmpy.cli.commands.task_table import NameResolver
 from swarmpy.cli.format.human import escape_control, short_id
-from swarmpy.cli.format.tasks import NameResolver
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment
 from swarmpy.client.frames import STDERR, STDOUT, SYSTEM_ERR, read_frames

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
+from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, INSPECT_FLAGS, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.flags import DETACH, QUIET, create_flags, update_flags
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING

@@ -81,7 +81,7 @@ def update(parsed: ParsedArgs) -> int:
     else:
         query["registryAuthFrom"] = "spec"
     if parsed.has("image"):
-        from swarmpy.cli.image_registry import resolve_image
+        from swarmpy.cli.commands.service.image_registry import resolve_image
 
         resolve_image(
             client,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy import compose
-from swarmpy.cli import image_registry
 from swarmpy.cli.commands.images.handlers import IMAGES, push_image
+from swarmpy.cli.commands.service import image_registry
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client

@@ -10,16 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from swarmpy import compose
-from swarmpy.cli import image_registry
+from swarmpy.cli.commands.service import image_registry
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
     read_conflicts,
     warn_of_late_conflicts,
 )
+from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
-from swarmpy.cli.commands.stack.progress import wait_for_services
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs

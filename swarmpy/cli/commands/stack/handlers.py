@@ -9,10 +9,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarmpy.cli.commands.service.handlers import print_services
-from swarmpy.cli.commands.service.progress import POLL_INTERVAL, RUNNING, STATE_ORDER
+from swarmpy.cli.commands.service.progress import RUNNING, STATE_ORDER
+from swarmpy.cli.commands.task_table import print_tasks
 from swarmpy.cli.format.human import escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_list, warn
-from swarmpy.cli.format.tasks import print_tasks
+from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query
 

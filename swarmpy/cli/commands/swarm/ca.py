@@ -8,11 +8,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.commands.service.spec import apply_fields
 from swarmpy.cli.commands.swarm.table import CERT_EXPIRY
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 

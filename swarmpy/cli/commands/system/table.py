@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FILTERS
+from swarmpy.cli.commands.common_flags import FILTERS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING, UINT, choice
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.node.table import FORMAT
+from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING
 

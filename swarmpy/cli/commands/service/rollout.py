@@ -14,8 +14,8 @@ from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter
-from swarmpy.cli.commands.service.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 
