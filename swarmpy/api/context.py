@@ -11,8 +11,8 @@ from typing import TypeVar
 from aiohttp import web
 
 from swarmpy.api.audit import skip_default_line
+from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.plan import features

@@ -13,10 +13,10 @@ from aiohttp import web
 
 from swarmpy.api.audit import with_audit
 from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
 from swarmpy.api.metrics.endpoint import MetricsApi
 from swarmpy.api.proxy.containers import ContainerProxy
-from swarmpy.api.proxy.engine_client import EngineClient
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES

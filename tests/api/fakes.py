@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.api.resources.networks import NETWORK_LABEL
+from swarmpy.api.proxy.backing_networks import NETWORK_LABEL
 from swarmpy.manager.usage import UsageCollector
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.api.proxy.engine_client import (
+from swarmpy.api.engine_client import (
     DEFAULT_API_VERSION,
     DEFAULT_MIN_API_VERSION,
     EngineClient,

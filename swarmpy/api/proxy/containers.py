@@ -18,11 +18,11 @@ from aiohttp import web
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.engine_client import EngineResponse
 from swarmpy.api.errors import HttpError, error_text
 from swarmpy.api.proxy import endpoints
-from swarmpy.api.proxy.engine_client import EngineResponse
+from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
-from swarmpy.api.resources.networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.agent.network.endpoints import LocalNetwork

@@ -7,10 +7,9 @@ import asyncio
 from aiohttp import web
 
 from swarmpy.api.context import ApiContext
+from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineResponse, EngineUnavailableError
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.proxy.passthrough import ENGINE_IDLE_TIMEOUT
-from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 
 _FORWARDED_HEADERS = ("Content-Type", "User-Agent", "X-Registry-Auth")
 GET_TIMEOUT = 120.0

@@ -20,10 +20,9 @@ from aiohttp import web
 
 from swarmpy.api import filters
 from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, log
-from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.api.request import strict_flag
-from swarmpy.api.resources.info import ENGINE_UNAVAILABLE
 from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import REGISTRY, SERVICE, VOLUME, Kind

@@ -9,8 +9,8 @@ from swarmpy import __version__
 from swarmpy.api import lookup, render, render_networks
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState

@@ -10,11 +10,10 @@ from aiohttp import web
 from swarmpy import __version__
 from swarmpy.api import render
 from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response
-from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.model.errors import ClusterError
 
-ENGINE_UNAVAILABLE = "the Docker Engine on this node is not responding ({reason}): check that it is running"
 TWO_MANAGERS_WARNING = (
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides\n"
     "         no fault tolerance, and poses a high risk to lose control over the cluster.\n"

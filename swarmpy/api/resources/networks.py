@@ -18,8 +18,9 @@ from aiohttp import web
 from swarmpy.api import filters, lookup, render, render_networks
 from swarmpy.api import request as body
 from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version
+from swarmpy.api.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.proxy.engine_client import EngineResponse, EngineUnavailableError
+from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.resources.local_networks import local_network_error
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
@@ -30,13 +31,11 @@ from swarmpy.model.objects import Network
 from swarmpy.model.specs import NetworkSpec, compact_json, network_view, normalize_keys
 from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_stopping_tasks, without_removed
 from swarmpy.plan.admission.network import create as create_network
-from swarmpy.plan.agent.network.attachments import RELEASE_DELAY
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.state.snapshot import ClusterState
 
 Json = dict[str, Any]
 
-NETWORK_LABEL = "io.swarmpy.network"
 _FILTERS = ("driver", "id", "label", "name", "scope", "type", "dangling")
 _STATUS_API_VERSION = (1, 52)
 """The first API version in which network inspect includes address counts."""
@@ -44,10 +43,6 @@ _FALSE_VALUES = ("0", "false")
 TASK_STOP_TIMEOUT = 20.0
 """Seconds that a request waits for stopping tasks to free a removed network's subnet, or for a down node to
 confirm that they have exited. Matches Docker's timeout for such calls.
-"""
-DETACH_TIMEOUT = 3 * RELEASE_DELAY
-"""Seconds to wait for a container's attachment to be released. The container may have just been removed, and
-its node checks twice before it releases the attachment.
 """
 
 
@@ -327,15 +322,6 @@ async def submit_network(context: ApiContext, command: CreateNetwork) -> Result:
 def _wants_other_scope(request: web.Request) -> bool:
     """Return whether the request specifies a scope other than swarm. An empty scope matches any."""
     return (request.query.get("scope") or "swarm") != "swarm"
-
-
-async def backing_networks(context: ApiContext) -> list[Json]:
-    """Return the Engine networks that back cluster networks on this node."""
-    reply = await engine_get(
-        context, f"/networks?filters={quote(filters.encode({'label': [NETWORK_LABEL]}))}"
-    )
-    found = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
-    return [item for item in found if NETWORK_LABEL in (item.get("Labels") or {})]
 
 
 def _as_backing_network(reply: EngineResponse) -> Json | None:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmpy.api.context import ApiContext, Handler, Route, api_version, parse_version
+from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
-from swarmpy.api.proxy.engine_client import EngineUnavailableError
 
 MAX_API_VERSION = "1.54"
 """Cluster endpoints accept versions up to this one even on an older Engine, whose version a new client may no

@@ -18,9 +18,9 @@ from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
 from swarmpy.api.context import ApiContext, Route, api_version
+from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
-from swarmpy.api.proxy.engine_client import EngineUnavailableError
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.resources.tasks import render_task
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice

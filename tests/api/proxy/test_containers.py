@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, quote, urlsplit
 import pytest
 
 from swarmpy.api.proxy import endpoints, forward
-from swarmpy.api.resources.networks import NETWORK_LABEL
+from swarmpy.api.proxy.backing_networks import NETWORK_LABEL
 from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, DNS_OPTION, OPTION_PREFIX
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeLocal

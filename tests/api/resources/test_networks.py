@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.resources.networks import DETACH_TIMEOUT, NETWORK_LABEL
+from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Network, Task
 from swarmpy.model.specs import VNI_OPTION

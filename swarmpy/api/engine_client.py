@@ -19,6 +19,7 @@ REQUEST_TIMEOUT = 5.0
 BACKOFF_FACTOR = 4.0
 """After a failed version request, wait this multiple of its duration before the next one."""
 MAX_EVENT_BYTES = 4 * 1024 * 1024
+ENGINE_UNAVAILABLE = "the Docker Engine on this node is not responding ({reason}): check that it is running"
 
 _PING_HEADERS = ("Api-Version", "Ostype", "Docker-Experimental", "Builder-Version", "Server")
 
