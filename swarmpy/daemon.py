@@ -37,13 +37,13 @@ from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
-from swarmpy.adapters.linux.path_probes import KernelPathProber
 from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.overlay import KernelOverlay
+from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.volumes import EngineVolumes

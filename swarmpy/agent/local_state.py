@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask

@@ -16,6 +16,7 @@ import msgspec
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.specs import (
     EndpointSpec,
     FileSpec,
@@ -53,31 +54,6 @@ class RevokedNode(StrictStruct, frozen=True):
 
     node_id: str
     until: int
-
-
-class NetworkKey(StrictStruct, frozen=True, gc=False):
-    """An IPsec master key (hex), from which the keys of each node pair are derived. Never displayed."""
-
-    number: int
-    secret: str
-
-
-class KeyRing(StrictStruct, frozen=True, kw_only=True):
-    """The IPsec master keys, in order: previous, current (used for sending) and next.
-
-    Later keys are derived from `seed` (hex). `since` is the time of the last rotation (cluster time, ns).
-    """
-
-    seed: str = ""
-    keys: tuple[NetworkKey, ...] = ()
-    since: int = 0
-    last_stale_key: int = 0
-    """The number of the last key that was derived from a seed that a CA rotation has replaced."""
-
-    @property
-    def primary_key_number(self) -> int:
-        """Number of the key used for sending, or 0 if there is none."""
-        return self.keys[1].number if len(self.keys) > 1 else 0
 
 
 class RootRotation(StrictStruct, frozen=True, kw_only=True):

@@ -11,8 +11,9 @@ from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
 from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import encrypted_port
-from swarmpy.model.objects import Cluster, KeyRing, NodeDescription
+from swarmpy.model.objects import Cluster, NodeDescription
 from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
 from swarmpy.node.record import MembershipRecord

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports import Disk, Engine, NetworkPorts
 

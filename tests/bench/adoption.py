@@ -31,7 +31,7 @@ from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.agent import journal
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.ports import NetworkPorts, VethPort

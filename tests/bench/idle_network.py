@@ -25,7 +25,7 @@ from swarmpy.adapters.clock import SystemEntropy
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.agent.network.probes import PeerMonitor
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.network.tables import IngressNode, NetworkTable, PublishedPort
 from swarmpy.ports import NetworkPorts, VethPort
 from tests.agent.stubs import StubState, make_reconciler

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.dns import NetworkDnsServers
-from swarmpy.adapters.linux.path_probes import KernelPathProber
 from swarmpy.adapters.overlay import KernelOverlay
+from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.model.network.dataplane import DnsAnswer
 from swarmpy.ports import L2Endpoint, Link, Neighbor, NetworkError, VethPort
 from tests.contracts.netlab import Lab, ip

@@ -10,7 +10,8 @@ import msgspec
 
 from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Cluster, KeyRing, Node, NodeDescription, NodeStatus, Service, Task
+from swarmpy.model.network.keys import KeyRing
+from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.tasks import apply_status

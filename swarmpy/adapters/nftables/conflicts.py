@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import re
 
-from swarmpy.adapters.linux import veth
-from swarmpy.adapters.nftables import libnftables
+from swarmpy.adapters.nftables import libnftables, veth
 from swarmpy.adapters.nftables.mesh_rules import OUTER
 
 _TABLE = re.compile(r"^table ((?:ip|inet) \S+) \{.*?^\}", re.MULTILINE | re.DOTALL)

@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 
-from swarmpy.adapters.linux import conntrack, routes, veth
+from swarmpy.adapters.linux import conntrack, routes
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import (
     balancer_rules,
@@ -21,6 +21,7 @@ from swarmpy.adapters.nftables import (
     ipv6,
     libnftables,
     mesh_rules,
+    veth,
     worker_thread,
 )
 from swarmpy.adapters.nftables.mesh_rules import (

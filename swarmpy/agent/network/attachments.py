@@ -18,8 +18,8 @@ import msgspec
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.observed import running_sandboxes
 from swarmpy.agent.poll_interval import Throttle
-from swarmpy.agent.tasks.observed import running_sandboxes
 from swarmpy.model import codec
 from swarmpy.model.commands import AttachContainer, DetachContainer
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Internal, Unavailable, error_from_name

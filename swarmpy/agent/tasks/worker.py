@@ -20,10 +20,10 @@ from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
+from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
-from swarmpy.agent.tasks.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState

@@ -12,7 +12,7 @@ import hashlib
 import msgspec
 
 from swarmpy.model import codec
-from swarmpy.model.objects import NetworkKey
+from swarmpy.model.network.keys import NetworkKey
 
 ESP_OVERHEAD = 34
 """Bytes that ESP adds with AES-GCM: header 8, IV 8, trailer 2, ICV 16. Docker uses an 8-byte ICV, so its MTU

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import KeyRing, Node, NodeStatus
+from swarmpy.model.network.keys import KeyRing
+from swarmpy.model.objects import Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster

@@ -18,7 +18,7 @@ import hmac
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
-from swarmpy.model.objects import KeyRing, NetworkKey
+from swarmpy.model.network.keys import KeyRing, NetworkKey
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network import addressing
+from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import (
     ESP_OVERHEAD,
     Endpoint,
@@ -19,7 +20,7 @@ from swarmpy.model.network.tables import (
     ServiceEntry,
     derive_mac,
 )
-from swarmpy.model.objects import KeyRing, Network, Node, Service, Task
+from swarmpy.model.objects import Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.tables import Endpoint, IngressNode, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage

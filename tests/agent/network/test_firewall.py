@@ -10,10 +10,10 @@ import pytest
 
 from swarmpy.agent import journal
 from swarmpy.agent.network.reconciler import VERIFY_INTERVAL, NetworkReconciler
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network.keys import NetworkKey
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
-from swarmpy.model.objects import NetworkKey
 from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
 from swarmpy.ports.network import ResolveFunc
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.agent.network.reconciler import VERIFY_INTERVAL
-from swarmpy.agent.tasks.observed import Sandbox
+from swarmpy.agent.observed import Sandbox
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, NetworkUpdates
 from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery, Link, SandboxTable, VethPort

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
 from swarmpy.model.network.dataplane import FirewallTable, IpsecKey, IpsecTable
+from swarmpy.model.network.keys import NetworkKey
 from swarmpy.model.network.tables import NetworkTable
-from swarmpy.model.objects import NetworkKey
 from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p
 from tests.plan.agent.test_network import ME, OTHER, Kernel, endpoint, table

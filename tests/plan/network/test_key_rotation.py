@@ -11,8 +11,8 @@ from swarmpy.api import render, render_networks
 from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.model import codec
 from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import apply_delta
-from swarmpy.model.objects import KeyRing
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.plan.network import key_rotation, tables
 from swarmpy.plan.types import run_to_completion
