@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id
-from swarmpy.model.labels import autoscale, dependencies
-from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels import autoscale, cron, dependencies
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
@@ -56,7 +55,7 @@ DEVICES = Feature("devices and privileged tasks", 1)
 RESTARTS = Feature("service restarts", 1)
 REBALANCE = Feature("service rebalances", 1)
 
-LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, schedule.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
+LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, cron.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
 """The feature that each service label turns on."""
 
 

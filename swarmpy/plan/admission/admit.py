@@ -13,6 +13,7 @@ from swarmpy.plan import features
 from swarmpy.plan.admission import (
     autoscale,
     cluster,
+    cron,
     files,
     images,
     network,
@@ -21,7 +22,6 @@ from swarmpy.plan.admission import (
     standalone,
     tasks,
 )
-from swarmpy.plan.admission import cron as schedule
 from swarmpy.plan.admission import volumes as volume
 from swarmpy.plan.admission.rebalance import rebalance
 from swarmpy.plan.admission.restart import restart
@@ -49,7 +49,7 @@ def _admit(
         case c.CreateFile() | c.UpdateFile() | c.ReviseFile() | c.RemoveFile():
             return _admit_file(now, state, command)
         case c.RunJob():
-            return schedule.run(now, state, command)
+            return cron.run(now, state, command)
         case c.ReportTasks():
             return tasks.report(now, state, command)
         case (

@@ -8,7 +8,7 @@ from swarmpy.model.commands import RestartService, Result, RunJob, UpdateService
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.admission import cron as schedule
+from swarmpy.plan.admission import cron
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.state.changes import Change, Put
@@ -21,7 +21,7 @@ def restart(now: int, state: ClusterState, command: RestartService) -> tuple[lis
     if service is None:
         raise NotFound(f"service {command.service} not found")
     if service.runs is not None:  # an update would start no run
-        return schedule.run(now, state, RunJob(service=service.id, replace=True))
+        return cron.run(now, state, RunJob(service=service.id, replace=True))
     counter = (service.view.task_template.force_update + 1) % 2**64
     forced = UpdateService(
         service=service.id, version=service.version, spec=_with_force_update(service.spec, counter)

@@ -24,8 +24,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan.admission import autoscale, dependencies, images, placement, validate
-from swarmpy.plan.admission import cron as schedule
+from swarmpy.plan.admission import autoscale, cron, dependencies, images, placement, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -62,8 +61,8 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
         last_execution=0 if MODES[spec.mode.api_name].rolling else now,
         ports=ports.resolve(state, command.id, spec.ports, ()),
     )
-    if schedule.is_scheduled(None, service):
-        service = schedule.apply_spec(now, state, None, service)
+    if cron.is_scheduled(None, service):
+        service = cron.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
     return [Put(holds.hold_start(now, service), "service create")], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
@@ -239,8 +238,8 @@ def _start_job_iteration(now: int, state: ClusterState, old: Service, service: S
     """Start a new iteration if the service is a job without a schedule, as Swarm does on every update."""
     if mode_of(service).rolling:
         return service
-    if schedule.is_scheduled(old, service):
-        return schedule.apply_spec(now, state, old, service)
+    if cron.is_scheduled(old, service):
+        return cron.apply_spec(now, state, old, service)
     iteration = _next_spec_version(state, service)
     return replace(service, spec_version=iteration, last_execution=now, update=None, runs=None)
 

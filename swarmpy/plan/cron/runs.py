@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import cron as schedules
+from swarmpy.model.labels import cron
 from swarmpy.model.labels.cron import Schedule
 from swarmpy.model.objects import JobRun, JobRuns, Service
 from swarmpy.model.specs import ServiceSpec
@@ -19,7 +19,7 @@ SUCCEEDED, FAILED, REPLACED = "succeeded", "failed", "replaced"
 def schedule_of(spec: ServiceSpec) -> Schedule | None:
     """Return the spec's schedule. An invalid one, stored by an older version, counts as absent."""
     try:
-        return schedules.from_labels(spec.labels) if spec.is_job else None
+        return cron.from_labels(spec.labels) if spec.is_job else None
     except ValueError:
         return None
 
@@ -81,7 +81,7 @@ def record(service: Service, run: JobRun) -> Service:
 def trim(service: Service, history: Iterable[JobRun]) -> tuple[JobRun, ...]:
     """Apply the history limit. Skipped runs are counted separately, so that they displace no logs."""
     schedule, runs = schedule_of(service.view), tuple(history)
-    limit = schedule.history if schedule else schedules.DEFAULT_HISTORY
+    limit = schedule.history if schedule else cron.DEFAULT_HISTORY
     dropped = {
         number
         for states in ((SKIPPED,), (SUCCEEDED, FAILED, REPLACED))

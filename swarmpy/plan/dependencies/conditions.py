@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from swarmpy.model.labels import cron as schedule
-from swarmpy.model.labels import dependencies
+from swarmpy.model.labels import cron, dependencies
 from swarmpy.model.labels.dependencies import COMPLETED, HEALTHY, STARTED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
@@ -41,7 +40,7 @@ def conditions_of(service: Service) -> dict[str, str]:
 
 def mismatch(spec: ServiceSpec, condition: str) -> str:
     """Return why a service with this spec can never meet the condition, or ""."""
-    if spec.is_job and schedule.LABEL in spec.labels:
+    if spec.is_job and cron.LABEL in spec.labels:
         return "it is a scheduled job, which does not run when it is deployed; use a job without a schedule"
     if condition == COMPLETED and not spec.is_job:
         return "only a job completes; give it the mode replicated-job, or use another condition"

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.cluster import ca_rotation, garbage
-from swarmpy.plan.cron import planner as schedules
+from swarmpy.plan.cron import planner as cron
 from swarmpy.plan.dependencies import release
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.nodes import liveness
@@ -134,7 +134,7 @@ def _is_scheduled(cached: ServiceCache) -> bool:
 
 def _advance_runs(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     slots = cached.slot_index.slots
-    return schedules.plan(now, state, cached.service, slots) if cached.service else EMPTY_PLAN
+    return cron.plan(now, state, cached.service, slots) if cached.service else EMPTY_PLAN
 
 
 def _scale(now: int, state: ClusterState, cached: ServiceCache, limit: int) -> Plan:

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from swarmpy.model.commands import CreateService
-from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels import cron
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness
@@ -21,7 +21,7 @@ def test_each_time_runs_once_across_a_failover(delay):
     spec = json.loads(
         service_spec("job", replicas=1, image="job:1", mark="1", constraints=("node.role==worker",))
     )
-    spec["Labels"][schedule.LABEL] = "* * * * *"
+    spec["Labels"][cron.LABEL] = "* * * * *"
     spec["Mode"] = {"ReplicatedJob": {}}
     spec.pop("UpdateConfig", None)
 
@@ -57,7 +57,7 @@ def test_schedule_follows_a_step_of_the_leaders_clock(hours, created):
         await asyncio.sleep(20)
         planned = (clock.now() // (60 * SECOND) + hours * 60 + 2) * 60 * SECOND
         spec = json.loads(service_spec("job", replicas=1, image="job:1", mark="1"))
-        spec["Labels"][schedule.LABEL] = f"{datetime.fromtimestamp(planned // SECOND, UTC):%M %H} * * *"
+        spec["Labels"][cron.LABEL] = f"{datetime.fromtimestamp(planned // SECOND, UTC):%M %H} * * *"
         spec["Mode"] = {"ReplicatedJob": {}}
         spec.pop("UpdateConfig", None)
         create = CreateService(id="job", spec=json.dumps(spec))
