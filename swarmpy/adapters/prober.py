@@ -12,7 +12,6 @@ import asyncio
 import ctypes
 import hashlib
 import hmac
-import logging
 import selectors
 import socket
 import struct
@@ -27,8 +26,6 @@ from math import inf
 
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.ports import NetworkError, ReplyCallback
-
-logger = logging.getLogger(__name__)
 
 _HEADER = struct.Struct("!4sBxHQ16s16s")
 _MAGIC = b"swp1"

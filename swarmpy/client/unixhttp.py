@@ -13,8 +13,6 @@ class UnixHTTPConnection(HTTPConnection):
     def __init__(self, path: str | os.PathLike[str], timeout: float, host: str = "localhost") -> None:
         super().__init__(host, timeout=timeout)
         self._path = os.fspath(path)
-        # http.client clears `sock` on a "Connection: close" response, while its body is still being read.
-        self._socket: socket.socket | None = None
 
     def connect(self) -> None:
         """Connect to the socket. Raises OSError."""
@@ -25,9 +23,4 @@ class UnixHTTPConnection(HTTPConnection):
         except OSError:
             sock.close()
             raise
-        self.sock = self._socket = sock
-
-    def disable_timeout(self) -> None:
-        """Let reads of the current response block indefinitely, for streams."""
-        if self._socket is not None:
-            self._socket.settimeout(None)
+        self.sock = sock

@@ -101,13 +101,6 @@ def is_valid_transition(old: TaskState, new: TaskState) -> bool:
     return new == old or new in TRANSITIONS[old]
 
 
-def is_active(desired: TaskState, observed: TaskState) -> bool:
-    """Return whether a task counts toward its node's load: desired <= COMPLETE, as in SwarmKit, and not
-    terminal.
-    """
-    return desired <= TaskState.COMPLETE and observed <= TaskState.RUNNING
-
-
 def holds_resources(observed: TaskState) -> bool:
     """Return whether a task in this state holds resources on its node."""
     return observed in HOLDING_RESOURCES

@@ -131,11 +131,6 @@ class Netfilter:
         self.firewall = None
         self.trace.emit(self.name, "VXLAN firewall rules flushed")
 
-    def flush_ipsec(self) -> None:
-        """Simulate an external flush of the IPsec state."""
-        self.ipsec = None
-        self.trace.emit(self.name, "IPsec state flushed")
-
     def hang(self) -> None:
         """Block all requests."""
         self.hanging = True

@@ -18,8 +18,6 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import moves, promotion, reaper, restart, restart_policy
 from swarmpy.sim.mutants.base import Patch, bug
 
-ROLE_FAULTS = ("promote", "demote", "demote-leader", "crash-promoted", "crash-demoted")
-
 
 @bug("seat-reused", "a manager reuses its Raft member ID after demotion and promotion", scenario="cluster",
      faults=("promote", "demote"))  # fmt: skip

@@ -60,11 +60,6 @@ class Process:
         self._context = Context()
         self._context.run(_CURRENT.set, self)
 
-    @property
-    def halted(self) -> bool:
-        """Whether the process is paused or dead."""
-        return self.paused or not self.alive
-
     def context(self) -> Context:
         """Return a new context that belongs to this process."""
         return self._context.copy()
@@ -73,11 +68,6 @@ class Process:
 _CURRENT: ContextVar[Process | None] = ContextVar("process", default=None)
 SIMULATOR_CONTEXT = Context()
 """Context for the simulator's own callbacks, which belong to no process."""
-
-
-def current_process() -> Process | None:
-    """Return the process of the running callback, or None for the simulator's own."""
-    return _CURRENT.get()
 
 
 class SimTask(asyncio.Task[T]):

@@ -81,7 +81,6 @@ class SimNet:
         """
         self._blocked_pairs: dict[tuple[str, str], int] = {}
         self._last_id = 0
-        self._last_port = 40_000
 
     # ------------------------------------------------------------ delivery
 
@@ -89,11 +88,6 @@ class SimNet:
         """Return a new ID for a call or channel end."""
         self._last_id += 1
         return self._last_id
-
-    def ephemeral_address(self, host: str) -> str:
-        """Return `host` with the next ephemeral port."""
-        self._last_port = self._last_port + 1 if self._last_port < 60_000 else 40_000
-        return f"{host}:{self._last_port}"
 
     def is_blocked(self, source: str, target: str) -> bool:
         """Whether packets from `source` to `target` are dropped."""
