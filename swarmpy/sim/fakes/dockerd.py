@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Protocol, TypeVar
 
 from swarmpy.ports import EngineError, EngineEvent, EngineUnavailableError, NameConflictError
+from swarmpy.sim.fakes.calls import Hangable, resolve
 from swarmpy.sim.fakes.containers import Behaviour, Container, host_ports
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
@@ -42,17 +43,17 @@ class ContainerNetworking(Protocol):
         """Drop all state, as on power loss."""
 
 
-class Dockerd:
+class Dockerd(Hangable):
     """One machine's Engine. It and its containers outlive the agent's process."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, clock: SimClock, trace: Trace) -> None:
+        super().__init__()
         self.loop = loop
         self.name = name
         self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.clock = clock
         self.trace = trace
         self.up = True
-        self.hanging = False
         self.event_loss_rate = 0.0
         """Probability that an event is dropped."""
         self.live_restore = True
@@ -79,7 +80,6 @@ class Dockerd:
         self.cpus, self.memory = 4, 8 << 30
         self._listeners: dict[int, asyncio.Queue[EngineEvent | None]] = {}
         self._last_id = 0
-        self._blocked_calls: list[Callable[[], None]] = []
         self.incarnation = 0
         """Number of daemon crashes. Requests to an earlier incarnation are never executed."""
         self._pending_requests: dict[int, asyncio.Future[Any]] = {}
@@ -129,7 +129,7 @@ class Dockerd:
         if asyncio.iscoroutine(result):
             self.loop.spawn(None, self._finish_request(result, future))
             return
-        self.schedule(self._one_way_delay(), _resolve, future, result, error)
+        self.schedule(self._one_way_delay(), resolve, future, result, error)
 
     async def _finish_request(self, work: Coroutine[Any, Any, Any], future: asyncio.Future[Any]) -> None:
         result: Any = None
@@ -138,7 +138,7 @@ class Dockerd:
             result = await work
         except EngineError as raised:
             error = raised
-        self.schedule(self._one_way_delay(), _resolve, future, result, error)
+        self.schedule(self._one_way_delay(), resolve, future, result, error)
 
     def unavailable_error(self) -> EngineUnavailableError:
         """Return the error for a client that cannot reach the daemon."""
@@ -146,24 +146,13 @@ class Dockerd:
 
     # ------------------------------------------------------------ faults
 
-    def hang(self) -> None:
-        """Accept requests but stop processing them."""
-        self.hanging = True
-
-    def unhang(self) -> None:
-        """Resume processing, starting with the blocked requests."""
-        self.hanging = False
-        blocked_calls, self._blocked_calls = self._blocked_calls, []
-        for call in blocked_calls:
-            call()
-
     def crash(self) -> None:
         """Kill the daemon and break all its connections. Containers survive only with live-restore."""
         self.up = False
         self.incarnation += 1
         pending, self._pending_requests = self._pending_requests, {}
         for number in sorted(pending):
-            _resolve(pending[number], None, self.unavailable_error())
+            resolve(pending[number], None, self.unavailable_error())
         self.trace.emit(self.name, "engine crashed")
         if not self.live_restore:
             for container in self._sorted_containers():
@@ -407,13 +396,3 @@ class Dockerd:
     def unsubscribe(self, number: int) -> None:
         """Remove an event subscriber."""
         self._listeners.pop(number, None)
-
-
-def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if future.done():
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)
-        future.exception()  # mark as retrieved in case the client is gone

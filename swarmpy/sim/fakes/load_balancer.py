@@ -7,20 +7,17 @@ a table without a fingerprint.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-import random
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from swarmpy.model import codec
 from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.ports import MeshTable, NetworkError, SandboxTable
-from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
+from swarmpy.sim.fakes.calls import KernelSubsystem
+from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -31,22 +28,19 @@ class InstalledTable:
     fingerprint: str
 
 
-class Netfilter:
+class Netfilter(KernelSubsystem):
     """One machine's netfilter state. `exists` returns whether a sandbox exists."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace,
                  exists: Callable[[str], bool] = lambda sandbox: True) -> None:  # fmt: skip
-        self.loop = loop
+        super().__init__(loop, seed, (0.001, 0.02), NetworkError)
         self.name = name
-        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.trace = trace
         self.exists = exists
-        self.latency = (0.001, 0.02)
         self.failure_rate = 0.0
         """Probability that a change fails with no effect."""
         self.partial_failure_rate = 0.0
         """Probability that a change is applied but fails before its fingerprint is written."""
-        self.hanging = False
         self.sandboxes: dict[str, InstalledTable] = {}
         self.mesh: InstalledTable | None = None
         self.firewall: InstalledTable | None = None
@@ -54,7 +48,6 @@ class Netfilter:
         self.changes = 0
         """Number of changes applied."""
         self._round_robin: dict[tuple[str, object], int] = {}
-        self._blocked_calls: list[Callable[[], None]] = []
 
     # ------------------------------------------------------------ connection routing
 
@@ -131,17 +124,6 @@ class Netfilter:
         self.firewall = None
         self.trace.emit(self.name, "VXLAN firewall rules flushed")
 
-    def hang(self) -> None:
-        """Block all requests."""
-        self.hanging = True
-
-    def unhang(self) -> None:
-        """Resume processing, starting with the blocked requests."""
-        self.hanging = False
-        blocked_calls, self._blocked_calls = self._blocked_calls, []
-        for call in blocked_calls:
-            call()
-
     def power_cut(self) -> None:
         """Drop all state, as on power loss."""
         self.sandboxes, self.mesh, self._round_robin, self._blocked_calls = {}, None, {}, []
@@ -155,28 +137,6 @@ class Netfilter:
         self.unhang()
 
     # ------------------------------------------------------------ requests
-
-    async def request(self, action: Callable[[], T]) -> T:
-        """Run `action` in the kernel with simulated latency."""
-        future: asyncio.Future[T] = self.loop.create_future()
-        self._schedule(self._execute, action, future)
-        return await future
-
-    def _schedule(self, action: Callable[..., None], *arguments: Any) -> None:
-        delay = self.rng.uniform(*self.latency) / 2
-        self.loop.call_at(self.loop.now + delay, action, *arguments, context=SIMULATOR_CONTEXT)
-
-    def _execute(self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
-        if self.hanging:
-            self._blocked_calls.append(lambda: self._execute(action, future))
-            return
-        result: Any = None
-        error: NetworkError | None = None
-        try:
-            result = action()
-        except NetworkError as raised:
-            error = raised
-        self._schedule(_resolve, future, result, error)
 
     def apply_table(self, install: Callable[[InstalledTable], None], table: object) -> str:
         """Install `table` and return its fingerprint, subject to injected full or partial failures."""
@@ -201,16 +161,6 @@ class Netfilter:
         if not self.exists(sandbox):
             self.sandboxes.pop(sandbox, None)
             raise NetworkError(f"cannot open network namespace {sandbox}: No such file or directory")
-
-
-def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if future.done():
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)
-        future.exception()  # mark as retrieved in case the client is gone
 
 
 class SimBalancer:

@@ -6,17 +6,16 @@ traces where frames would be delivered.
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
-import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from swarmpy.adapters.overlay.naming import NamespaceIdentity
 from swarmpy.ports import VethPort
-from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
+from swarmpy.sim.fakes.calls import KernelSubsystem
+from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
 T = TypeVar("T")
@@ -87,54 +86,36 @@ class Namespace:
             self.tunnel.enslaved = False
 
 
-class Netstack:
+class Netstack(KernelSubsystem):
     """One machine's network stack."""
 
     def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace, underlay: dict[str, int]) -> None:
-        self.loop = loop
+        super().__init__(loop, seed, (0.0002, 0.002), OSError)
         self.name = name
-        self.rng = random.Random(seed)  # noqa: S311  must be deterministic
         self.trace = trace
         self.underlay = underlay
         """MTU by address."""
-        self.latency = (0.0002, 0.002)
         self.failure_rate = 0.0
         """Probability that a system call fails."""
         self.missing_features: set[str] = set()
         """Features that the kernel lacks: "overlay", "ipv6" or both."""
         self.taken_ports: set[int] = set()
         """UDP ports in use by other programs."""
-        self.hanging = False
         self.namespaces: dict[str, Namespace] = {}
         self.disconnected: set[str] = set()
         """Sandboxes that lost a veth pair to drift. Only a new container gets another."""
-        self._blocked_calls: list[Callable[[], None]] = []
 
     # ------------------------------------------------------------ system calls
 
     async def syscall(self, action: Callable[[], T]) -> T:
         """Run `action` as a system call, even if the caller dies in the meantime. Raises OSError."""
-        future: asyncio.Future[T] = self.loop.create_future()
-        self._schedule(self._execute, action, future)
-        return await future
 
-    def _schedule(self, action: Callable[..., None], *args: Any) -> None:
-        delay = self.rng.uniform(*self.latency) / 2
-        self.loop.call_at(self.loop.now + delay, action, *args, context=SIMULATOR_CONTEXT)
-
-    def _execute(self, action: Callable[[], T], future: asyncio.Future[T]) -> None:
-        if self.hanging:
-            self._blocked_calls.append(lambda: self._execute(action, future))
-            return
-        result: Any = None
-        error: OSError | None = None
-        try:
+        def call() -> T:
             if self.failure_rate and self.rng.random() < self.failure_rate:
                 raise_errno(errno.ENOBUFS)
-            result = action()
-        except OSError as raised:
-            error = raised
-        self._schedule(_resolve, future, result, error)
+            return action()
+
+        return await self.request(call)
 
     def add_tunnel(self, namespace: Namespace, tunnel: VxlanDevice) -> None:
         """Add a VXLAN device, with the checks that the kernel makes on creation and link up."""
@@ -188,16 +169,10 @@ class Netstack:
         self._blocked_calls = []
         self.hanging = False
 
-    def hang(self) -> None:
-        """Block all system calls."""
-        self.hanging = True
-
     def heal(self) -> None:
         """Clear all injected faults and run the blocked calls."""
-        self.hanging, self.failure_rate = False, 0.0
-        blocked_calls, self._blocked_calls = self._blocked_calls, []
-        for call in blocked_calls:
-            call()
+        self.failure_rate = 0.0
+        self.unhang()
 
     # ------------------------------------------------------------ drift injection
 
@@ -255,16 +230,6 @@ class Netstack:
 def raise_errno(code: int) -> None:
     """Raise OSError for the errno `code`."""
     raise OSError(code, os.strerror(code))
-
-
-def _resolve(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if future.done():
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)
-        future.exception()  # mark as retrieved in case the caller is gone
 
 
 # ---------------------------------------------------------------- drift
