@@ -30,3 +30,17 @@ def read_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
         del buffer[:offset]
     if buffer:
         raise CommandError("the log stream from the daemon ended in the middle of a line")
+
+
+def split_frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield (type, payload) for each complete frame. Unlike `read_frames`, it accepts any type and size."""
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= FRAME_HEADER.size:
+            kind, size = FRAME_HEADER.unpack_from(buffer)
+            end = FRAME_HEADER.size + size
+            if len(buffer) < end:
+                break
+            yield kind, bytes(buffer[FRAME_HEADER.size : end])
+            del buffer[:end]

@@ -6,6 +6,7 @@ import ipaddress
 from collections.abc import Callable, Sequence
 
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.network.addressing import is_ip
 from swarmpy.node.dependencies import Interface
 
 DEFAULT_PORT = 2377
@@ -37,25 +38,17 @@ def join(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _is_ip(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
-
-
 def resolve_listen(text: str, interfaces: InterfaceLister) -> tuple[str, int]:
     """Resolve the listen address from an IP or an interface (its first address). Raises InvalidArgument."""
     host, port = split(text or "0.0.0.0", DEFAULT_PORT)  # noqa: S104  Docker's default; the port serves only TLS
-    return (host if _is_ip(host) else _interface_address(host, interfaces), port)
+    return (host if is_ip(host) else _interface_address(host, interfaces), port)
 
 
 def resolve_advertise(text: str, listening: tuple[str, int], interfaces: InterfaceLister) -> tuple[str, int]:
     """Resolve the advertise address. Raises InvalidArgument if it is not given and cannot be detected."""
     if text:
         host, port = split(text, listening[1])
-        host = host if _is_ip(host) else _interface_address(host, interfaces)
+        host = host if is_ip(host) else _interface_address(host, interfaces)
         if ipaddress.ip_address(host).is_unspecified:
             raise InvalidArgument("advertise address must be a non-zero IP address or network interface")
         return host, port
@@ -99,11 +92,11 @@ def resolve_data_path(text: str, interfaces: InterfaceLister) -> str:
     """
     if not text:
         return ""
-    if not _is_ip(text) and ":" in text:
+    if not is_ip(text) and ":" in text:
         raise InvalidArgument(
             "data path address must be a non-zero IP address or network interface (without a port number)"
         )
-    host = text if _is_ip(text) else _interface_address(text, interfaces)
+    host = text if is_ip(text) else _interface_address(text, interfaces)
     if ipaddress.ip_address(host).is_unspecified:
         raise InvalidArgument(
             "data path address must be a non-zero IP address or network interface (without a port number)"

@@ -21,12 +21,11 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
+from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.features import AUTOLOCK, FEATURE_LEVEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
-
-AVAILABILITIES = ("active", "pause", "drain")
 
 
 @dataclass(frozen=True, slots=True)

@@ -204,12 +204,7 @@ class ClusterMember:
             await self._start_manager(bootstrap=bootstrap)
         await self._agent.start(engine_info)
         self._spawn(self._watch_role, "role")
-        self._spawn(self._renewal.run, "renewal")
-        self._spawn(self._renewal.persist_loop, "certificate")
-        self._spawn(self._rotation.run, "ca-rotation")
-        self._spawn(self.autolock.run, "autolock")
-        self._spawn(self._persist_managers, "managers")
-        self._spawn(self._watch_address, "address")
+        self._spawn_upkeep()
 
     async def resume(self) -> None:
         """Start after a daemon restart.
@@ -226,6 +221,9 @@ class ClusterMember:
             role_task.result()  # cancelled because the node is stopping
         if not await self._start_agent():
             self._spawn(self._retry_start_agent, "agent")
+        self._spawn_upkeep()
+
+    def _spawn_upkeep(self) -> None:
         self._spawn(self._renewal.run, "renewal")
         self._spawn(self._renewal.persist_loop, "certificate")
         self._spawn(self._rotation.run, "ca-rotation")

@@ -44,6 +44,7 @@ from swarmpy.ports import (
     RestoreRequest,
     TransportError,
 )
+from swarmpy.ports.cluster import ALREADY_MEMBER, LEAVE_LAST_MANAGER
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state.snapshot import ClusterState
 
@@ -52,9 +53,6 @@ logger = logging.getLogger(__name__)
 JOIN_TIMEOUT = 20.0
 """Seconds after which a join request returns and the join continues in the background, as in Docker."""
 
-ALREADY_IN_SWARM = (
-    'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
-)
 JOIN_TIMED_OUT = (
     "Timeout was reached before node joined. The attempt to join the swarm will continue in the "
     'background. Use the "docker info" command to see the current swarm status of your node.'
@@ -86,10 +84,6 @@ AUTOLOCK_PENDING = (
 FORCE_WITH_AUTOLOCK = (
     "--force-new-cluster keeps the cluster's settings: omit --autolock, and run "
     "'swarmpy swarm update --autolock=true' afterwards"
-)
-LAST_MANAGER = (
-    "You are attempting to leave the swarm on a node that is participating as a manager. "
-    "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. "
 )
 
 
@@ -420,7 +414,7 @@ class Node:
 
     def _require_not_in_swarm(self) -> None:
         if self._member is not None or self._error:
-            raise Unavailable(ALREADY_IN_SWARM)
+            raise Unavailable(ALREADY_MEMBER)
         if self._join_task is not None and not self._join_task.done():
             raise Unavailable(
                 'This node is already joining a swarm. Use "docker swarm leave" to cancel that attempt first.'
@@ -587,7 +581,7 @@ def _hostname(engine_info: Mapping[str, Any]) -> str:
 
 def _leave_error_message(member: ClusterMember) -> str:
     count = len(member.managers)
-    return LAST_MANAGER if count <= 1 else MANAGER_LEAVE.format(left=count - 1, all=count)
+    return LEAVE_LAST_MANAGER if count <= 1 else MANAGER_LEAVE.format(left=count - 1, all=count)
 
 
 def _log_background_join_failure(joining: asyncio.Task[None]) -> None:

@@ -20,6 +20,14 @@ from swarmpy.ports.streams import Stream
 from swarmpy.ports.transport import Body
 from swarmpy.state.snapshot import ClusterState
 
+ALREADY_MEMBER = (
+    'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
+)
+LEAVE_LAST_MANAGER = (
+    "You are attempting to leave the swarm on a node that is participating as a manager. "
+    "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. "
+)
+
 
 @dataclass(frozen=True, slots=True)
 class ManagersView:

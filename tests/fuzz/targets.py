@@ -46,11 +46,11 @@ from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
 from swarmpy.cli.commands.task_access.port_forward import parse_ports
-from swarmpy.cli.commands.volumes.transfer import split_frames
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
 from swarmpy.client import http1
+from swarmpy.client.frames import split_frames
 from swarmpy.client.ssh import address as ssh_address
 from swarmpy.client.ssh import multiplexer
 from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms

@@ -7,13 +7,13 @@ kernel picks the source port and accepts packets only from that server.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import secrets
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 
 from swarmpy.adapters.dns import packets
+from swarmpy.model.network.addressing import is_ip
 
 QUERY_TIMEOUT = 3.5
 """Total timeout for one query, in seconds. The Engine's resolver waits for 4."""
@@ -109,7 +109,7 @@ class Forwarder:
 
     def _order_servers(self, servers: Sequence[str], now: float) -> list[str]:
         # Skip host names: resolving them would need this server.
-        unique = [server for server in dict.fromkeys(servers) if _is_address(server)][:MAX_SERVERS]
+        unique = [server for server in dict.fromkeys(servers) if is_ip(server)][:MAX_SERVERS]
         return sorted(unique, key=lambda server: self._penalized_until.get(server, 0) > now)
 
     async def _cancel_pending(
@@ -159,11 +159,3 @@ class Forwarder:
             return reply if packets.is_reply_to(reply, query_id, raw_question) else None
         finally:
             writer.close()
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

@@ -11,6 +11,7 @@ import msgspec
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
+from swarmpy.api.proxy.backing_networks import NETWORK_LABEL
 from swarmpy.api.proxy.forward import engine_get
 from swarmpy.model.errors import NotFound
 
@@ -31,7 +32,7 @@ async def local_network_error(context: ApiContext, reference: str) -> str:
     if reply.status != 200:
         return ""
     network = msgspec.json.decode(reply.body, type=_EngineNetwork)
-    if "io.swarmpy.network" in (network.labels or {}):  # backs a cluster network
+    if NETWORK_LABEL in (network.labels or {}):  # backs a cluster network
         return ""
     return (
         f"network {reference} not found in the swarm: it is a local {network.driver} network of this node, "

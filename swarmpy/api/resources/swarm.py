@@ -17,19 +17,13 @@ from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_v
 from swarmpy.pki import ca, tokens
 from swarmpy.plan import features
 from swarmpy.ports import InitRequest, JoinRequest
+from swarmpy.ports.cluster import ALREADY_MEMBER, LEAVE_LAST_MANAGER
 from swarmpy.state.snapshot import ClusterState
 
 NOT_MEMBER = "This node is not part of a swarm"
-ALREADY_MEMBER = (
-    'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'
-)
 NOT_LOCKED = "swarm is not locked"
 LEAVE_LOCKED = (
     "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."
-)
-LEAVE_LAST_MANAGER = (
-    "You are attempting to leave the swarm on a node that is participating as a manager. "
-    "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. "
 )
 LEAVE_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. {danger}"

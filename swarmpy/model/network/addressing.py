@@ -56,3 +56,12 @@ def is_interface(name: str) -> bool:
 def offset(address: str, subnet: str) -> int:
     """Return the offset of `address` (without a prefix length) from the start of `subnet`."""
     return int(ip_address(address)) - int(parse(subnet).network_address)
+
+
+def is_ip(text: str) -> bool:
+    """Return whether `text` is an IPv4 or IPv6 address."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True

@@ -45,7 +45,8 @@ def _spread(preference: Any) -> str:
     return f"spread={get_field(preference, 'Spread.SpreadDescriptor')}"
 
 
-def _resource_kind(resource: Any) -> str:
+def resource_kind(resource: Any) -> str:
+    """Return the name of a discrete or named generic resource."""
     return str((resource.get("DiscreteResourceSpec") or resource.get("NamedResourceSpec"))["Kind"])
 
 
@@ -81,7 +82,7 @@ _LISTS = (
     _List("placement-pref", "TaskTemplate.Placement.Preferences", _spread, _spread),
     _List("mount", f"{_CONTAINER}.Mounts", lambda mount: str(mount["Target"])),
     _List("ulimit", f"{_CONTAINER}.Ulimits", lambda ulimit: str(ulimit["Name"]), _name),
-    _List("generic-resource", "TaskTemplate.Resources.Reservations.GenericResources", _resource_kind),
+    _List("generic-resource", "TaskTemplate.Resources.Reservations.GenericResources", resource_kind),
     _DNS,
     _DNS_SEARCH,
     _DNS_OPTIONS,

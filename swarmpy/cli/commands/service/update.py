@@ -14,7 +14,7 @@ from swarmpy.cli.commands.service.devices import apply_device_flags
 from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
 from swarmpy.cli.commands.service.label_flags import apply_label_flags
-from swarmpy.cli.commands.service.list_warnings import list_edit_warnings
+from swarmpy.cli.commands.service.list_warnings import list_edit_warnings, resource_kind
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
     read_conflicts,
@@ -281,19 +281,16 @@ def _update_generic_resources(spec: Spec, parsed: ParsedArgs) -> None:
     if not parsed.has("generic-resource-add", "generic-resource-rm"):
         return
 
-    def kind(one: Any) -> str:
-        return str((one.get("DiscreteResourceSpec") or one.get("NamedResourceSpec"))["Kind"])
-
     merged = _merge_by_key(
         get_field(spec, _GENERIC_RESOURCES) or [],
         check_generic_resources(parsed.get_list("generic-resource-add")),
         set(),
-        kind,
+        resource_kind,
     )
     for name in parsed.get_list("generic-resource-rm"):
-        if name not in [kind(item) for item in merged]:
+        if name not in [resource_kind(item) for item in merged]:
             raise CommandError(f"could not find generic-resource `{name}` to remove it")
-        merged = [item for item in merged if kind(item) != name]
+        merged = [item for item in merged if resource_kind(item) != name]
     set_field(spec, _GENERIC_RESOURCES, merged)
 
 

@@ -16,9 +16,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, upgrade
-from swarmpy.cli.commands.volumes.transfer import split_frames
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.frames import split_frames
 
 STDIN, STDOUT, STDERR = 0, 1, 2
 EXIT_TIMEOUT = 5.0

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import struct
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -16,9 +15,9 @@ from swarmpy.cli.format.output import echo
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.frames import split_frames
 
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
-_FRAME_HEADER = struct.Struct(">BxxxI")
 _ARCHIVE_FRAME = 1
 _CHUNK_BYTES = 1 << 18
 _INTERRUPTED = "the daemon ended the transfer without a result: check `swarmpy volume ls` and try again"
@@ -53,20 +52,6 @@ def move(parsed: ParsedArgs) -> int:
 def move_all(host: str, node_id: str) -> None:
     """Move the volumes of a node's tasks to other nodes. Raises CommandError."""
     _follow(Client(host), f"/swarmpy/v1/nodes/{node_id}/move-volumes", {}, quiet=False)
-
-
-def split_frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield (type, payload) for each complete frame of a stream in Docker's multiplexed format."""
-    buffer = bytearray()
-    for chunk in chunks:
-        buffer += chunk
-        while len(buffer) >= _FRAME_HEADER.size:
-            kind, size = _FRAME_HEADER.unpack_from(buffer)
-            end = _FRAME_HEADER.size + size
-            if len(buffer) < end:
-                break
-            yield kind, bytes(buffer[_FRAME_HEADER.size : end])
-            del buffer[:end]
 
 
 def export(parsed: ParsedArgs) -> int:
