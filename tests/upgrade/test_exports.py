@@ -1,4 +1,4 @@
-"""The names and entry points that version 0.1.0 offered still exist."""
+"""The names and entry points that versions 0.1.0 and 0.2.0 offered still exist."""
 
 import importlib
 import importlib.util
@@ -6,15 +6,19 @@ from pathlib import Path
 
 import pytest
 
-EXPORTS = Path(__file__).with_name("exports-0.1.0.txt").read_text().splitlines()
-"""One line per package: its name, then its `__all__`."""
+EXPORTS = [
+    pytest.param(line, id=f"{version}-{line.split()[0]}")
+    for version in ("0.1.0", "0.2.0")
+    for line in Path(__file__).with_name(f"exports-{version}.txt").read_text().splitlines()
+]
+"""One line per module: its name, then its `__all__`."""
 ENTRY_POINTS = [
-    "__main__", "cli.main", "cli.reference", "daemon", "lab.demo", "lab.load", "lab.main", "lab.pid1", "sim.main",
-    "standin",
+    "__main__", "adapters.volumes.confine", "cli.main", "cli.reference", "daemon", "lab.demo", "lab.load",
+    "lab.main", "lab.pid1", "sim.main", "standin",
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("line", EXPORTS, ids=lambda line: line.split()[0])
+@pytest.mark.parametrize("line", EXPORTS)
 def test_exported_names_are_importable(line):
     package, *names = line.split()
     module = importlib.import_module(package)
