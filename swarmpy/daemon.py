@@ -265,11 +265,11 @@ async def serve(
     *,
     devices: DeviceFiles | None = None,
 ) -> int:
-    """Run the daemon until SIGTERM or SIGINT, and return the exit status."""
-    stop, readiness = asyncio.Event(), ReadinessNotifier()
+    """Run the daemon until SIGTERM, SIGINT or SIGPWR, and return the exit status."""
+    signals, readiness = asyncio.Queue[int](), ReadinessNotifier()
     loop = asyncio.get_running_loop()
-    for signum in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(signum, stop.set)
+    for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGPWR):
+        loop.add_signal_handler(signum, signals.put_nowait, signum)
     if mounts_are_slave():
         logger.warning(
             "daemon is running in a private mount namespace: containers will lose their networks when "
@@ -303,15 +303,16 @@ async def serve(
     loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
     readiness.notify_ready()
+    tasks_stopped = False
     try:
-        await stop.wait()
+        host_shutdown = await signals.get() == signal.SIGPWR or await asyncio.to_thread(is_host_shutting_down)
+        logger.info("daemon stopping: host_shutdown=%s", host_shutdown)
+        tasks_stopped = host_shutdown and await node.stop_tasks()
     finally:
         gc_task.cancel()
-        host_shutdown = await asyncio.to_thread(is_host_shutting_down)
-        logger.info("daemon stopping: host_shutdown=%s", host_shutdown)
         await metrics.stop()
         await api.stop()
-        await node.stop(host_shutdown=host_shutdown)
+        await node.stop(host_shutdown=tasks_stopped)
         await deps.engine.close()
     return 0
 

@@ -30,11 +30,13 @@ from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.task_access import TaskStreams
+from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
+from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
@@ -323,6 +325,14 @@ class Agent:
             features.add("encryption")
         return frozenset(features)
 
+    async def stop_tasks(self) -> bool:
+        """Stop all tasks for a host shutdown, and start none from now on. Return whether all have stopped."""
+        if not self._tasks:
+            return False
+        self.description = replace(self.description, problem=MESSAGE_SHUTTING_DOWN)
+        self._session.report_description()
+        return await shutdown.stop_tasks(self._worker, self._session)
+
     async def stop(self) -> None:
         """Stop all components, leaving containers running."""
         current = asyncio.current_task()
@@ -445,7 +455,7 @@ class Agent:
 
     def _on_engine_status(self, error: str) -> None:
         """Report an Engine outage ("" when it ends), during which the node gets no new tasks."""
-        if self._described.is_set() and self.description.problem != error:
+        if self._described.is_set() and self.description.problem not in (error, MESSAGE_SHUTTING_DOWN):
             self.description = replace(self.description, problem=error)
             self._session.report_description()
 

@@ -133,6 +133,11 @@ class Session:
                 TRANSIENT_BATCH_DELAY, self._report_due.set
             )
 
+    @property
+    def has_unacked_statuses(self) -> bool:
+        """Whether the leader has yet to commit a reported status."""
+        return bool(self._pending)
+
     def report_applied(self, seq: int) -> None:
         """Report that this session's network tables up to `seq` are in effect in the kernel."""
         if self.connected and seq > self._applied_seq:  # sequence numbers are per session

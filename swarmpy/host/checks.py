@@ -59,6 +59,8 @@ class Observed:
     """The connection error for each manager address; "" if it is reachable."""
     free_bytes: Mapping[str, int] = field(default_factory=dict)
     clock_synchronized: bool | None = True
+    lacks_shutdown_unit: bool = False
+    """Whether swarmpy.service is active without swarmpy-shutdown.service."""
 
     @property
     def node(self) -> Json:
@@ -69,7 +71,19 @@ class Observed:
 
 def findings(seen: Observed) -> list[Finding]:
     """Run all applicable checks."""
-    checks = (_daemon, _engine, _docker_swarm, _kernel, _tar, _ports, _disk, _clock, _quorum, _certificate)
+    checks = (
+        _daemon,
+        _shutdown,
+        _engine,
+        _docker_swarm,
+        _kernel,
+        _tar,
+        _ports,
+        _disk,
+        _clock,
+        _quorum,
+        _certificate,
+    )
     return [finding for check in checks for finding in check(seen)]
 
 
@@ -92,6 +106,12 @@ def _daemon(seen: Observed) -> Iterator[Finding]:
         role = "a manager" if seen.node["manager"] else "a worker"
         where = {"inactive": "not in a cluster", "pending": "joining"}.get(seen.node["state"], role)
         yield Finding("daemon", "ok", f"swarmpy {seen.status['version']}, {where}")
+
+
+def _shutdown(seen: Observed) -> Iterator[Finding]:
+    if seen.lacks_shutdown_unit:
+        message = "swarmpy-shutdown.service is not active, so a reboot gives tasks no grace period"
+        yield Finding("shutdown", "warning", message, "Run `swarmpy install`.")
 
 
 def _engine(seen: Observed) -> Iterator[Finding]:

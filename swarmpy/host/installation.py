@@ -16,10 +16,11 @@ from swarmpy.host import versions
 from swarmpy.host.changes import Change, InstallError, Remove, Run, Write
 
 UNIT = Path("/etc/systemd/system/swarmpy.service")
+SHUTDOWN_UNIT = UNIT.with_name("swarmpy-shutdown.service")
 MODULES = Path("/etc/modules-load.d/swarmpy.conf")
 DAEMON_JSON = Path("/etc/docker/daemon.json")
 RECORD = Path("/etc/swarmpy/install.json")
-FILES = (UNIT, MODULES, DAEMON_JSON, RECORD)
+FILES = (UNIT, SHUTDOWN_UNIT, MODULES, DAEMON_JSON, RECORD)
 STATE_DIR = Path("/var/lib/swarmpy")
 DOCKER_SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
 """Exists while the Engine is part of a Docker swarm."""
@@ -67,8 +68,11 @@ class Record:
     """Users for whom the docker context was created."""
 
 
-def install(machine: Machine, packaged_unit: str) -> list[Change]:
-    """Return the changes that install or upgrade the service. Raises InstallError."""
+def install(machine: Machine, packaged: Mapping[Path, str]) -> list[Change]:
+    """Return the changes that install or upgrade the service, given the text of both units.
+
+    Raises InstallError.
+    """
     _require_fit(machine)
     record = _record(machine)
     live_restore, was = _enable_live_restore(machine)
@@ -78,7 +82,7 @@ def install(machine: Machine, packaged_unit: str) -> list[Change]:
         live_restore_was=record.live_restore_was or was,
         contexts=tuple(sorted({*record.contexts, *users})),
     )
-    unit = packaged_unit.replace(_PROGRAM, f"{_systemd_quoted(machine.python)} -P -m swarmpy")
+    unit = packaged[UNIT].replace(_PROGRAM, f"{_systemd_quoted(machine.python)} -P -m swarmpy")
     modules = "".join(f"{line}\n" for line in ("# Written by `swarmpy install`.", *machine.modules))
     engine = _systemctl("reload" if machine.engine_running else "start", "docker.service")
     create = ("docker", "context", "create", CONTEXT, "--docker", f"host={API}")
@@ -87,6 +91,7 @@ def install(machine: Machine, packaged_unit: str) -> list[Change]:
         *live_restore,
         *_write(machine, MODULES, modules),
         *([Run(("modprobe", "-a", *machine.modules), optional=True)] if machine.modules else []),
+        *_write(machine, SHUTDOWN_UNIT, packaged[SHUTDOWN_UNIT]),
         *_write(machine, UNIT, unit),
         _systemctl("daemon-reload"),
         _systemctl("enable", "swarmpy.service"),
@@ -109,6 +114,8 @@ def uninstall(machine: Machine, *, force: bool) -> list[Change]:
         for user in record.contexts
         if machine.contexts.get(user) == API
     ]
+    if SHUTDOWN_UNIT in machine.files:
+        changes += [_systemctl("stop", SHUTDOWN_UNIT.name), Remove(SHUTDOWN_UNIT)]
     if UNIT in machine.files:
         changes += [
             _systemctl("disable", "--now", "swarmpy.service"),

@@ -11,9 +11,11 @@ import shutil
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
+from importlib import resources
 from pathlib import Path
 
 from swarmpy.host.changes import InstallError, run
+from swarmpy.host.installation import SHUTDOWN_UNIT, UNIT
 
 MODULES = {
     "bridge": "BRIDGE",
@@ -48,6 +50,12 @@ def files(paths: Iterable[Path]) -> dict[Path, str]:
     return found
 
 
+def packaged_units() -> dict[Path, str]:
+    """Return the text of this version's systemd units, by the path at which they are installed."""
+    package = resources.files("swarmpy.host")
+    return {path: package.joinpath(path.name).read_text(encoding="utf-8") for path in (UNIT, SHUTDOWN_UNIT)}
+
+
 def output(*command: str, user: str = "") -> str | None:
     """Return a program's output, or None if it fails or is not installed."""
     try:
@@ -55,6 +63,11 @@ def output(*command: str, user: str = "") -> str | None:
     except OSError:
         return None
     return None if done.returncode else done.stdout.strip()
+
+
+def is_active(unit: str) -> bool:
+    """Return whether a systemd unit is active."""
+    return output("systemctl", "is-active", unit) is not None
 
 
 def docker_contexts(name: str, users: Iterable[str]) -> dict[str, str]:

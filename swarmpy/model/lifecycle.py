@@ -108,6 +108,10 @@ def holds_resources(observed: TaskState) -> bool:
 
 MESSAGE_LEFT = "node left the swarm"
 """The status message of a node that is down because it left."""
+MESSAGE_SHUTTING_DOWN = "host is shutting down"
+"""The problem that a node reports while it stops its tasks for a shutdown, and then its status message.
+Leaders of all versions give no new tasks to a node with a problem.
+"""
 
 
 class NodeState(IntEnum):

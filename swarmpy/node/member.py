@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from swarmpy.agent.agent import Agent
@@ -29,7 +30,7 @@ from swarmpy.node.rotation import RotationFollower
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
 from swarmpy.pki.keyring import Keyring
-from swarmpy.ports import Body, ControlPlane, RaftRole, ReplicatedLog, RpcTransport, TransportError
+from swarmpy.ports import Body, ControlPlane, RaftError, RaftRole, ReplicatedLog, RpcTransport, TransportError
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
 from swarmpy.state.snapshot import ClusterState
@@ -250,25 +251,32 @@ class ClusterMember:
             if await self._start_agent():
                 return
 
+    async def stop_tasks(self) -> bool:
+        """Stop this node's tasks for a host shutdown, and return whether all have stopped."""
+        return await self._agent.stop_tasks()
+
     async def stop(self, *, host_shutdown: bool | None = None) -> None:
         """Stop all components, leaving containers running.
 
         Unless `host_shutdown` is None, notify the leader of the stop and of whether the host is shutting
         down.
         """
-        await self._stop_tasks()
+        await self._cancel_background()
         await self._renewal.stop()
         await self._agent.stop()
         if host_shutdown is not None and not self._duplicate_error:
             body = {"node_id": self.record.node_id, "machine": host_shutdown}
             await self._leader.notify("node.ends", body, timeout=SHUTDOWN_NOTICE_TIMEOUT)
+        if host_shutdown and self._manager is not None:
+            with suppress(RaftError):  # not the leader, or no successor: the others hold an election
+                await self._manager.log.transfer_leadership(timeout=SHUTDOWN_NOTICE_TIMEOUT)
         await self._deps.disk.run_blocking(_noop)  # flush pending writes before any wipe
         if self._manager is not None:
             await self._manager.stop()
         await self._transport.stop()
         self._raft_member.joined.set()  # release `wait_ready` callers
 
-    async def _stop_tasks(self) -> None:
+    async def _cancel_background(self) -> None:
         current = asyncio.current_task()
         tasks = [task for task in self._tasks if task is not current]
         for task in tasks:
@@ -278,7 +286,7 @@ class ClusterMember:
     async def wipe(self) -> None:
         """Stop and remove the cluster's containers on this node, then stop all components."""
         if self._duplicate_error:  # a copy must not stay in the Raft group while its containers stop
-            await self._stop_tasks()
+            await self._cancel_background()
             if self._manager is not None:
                 await self._manager.stop()
                 self._manager = None

@@ -146,11 +146,15 @@ class Node:
         if not await self._resume():
             self._resume_task = asyncio.create_task(self._retry_resume(), name="membership")
 
+    async def stop_tasks(self) -> bool:
+        """Stop this node's tasks for a host shutdown, before `stop`. Return whether all have stopped."""
+        return self._member is not None and await self._member.stop_tasks()
+
     async def stop(self, *, host_shutdown: bool = False) -> None:
         """Stop the node, leaving containers and state in place.
 
-        Notifies the leader. Unless `host_shutdown` signals a host shutdown, the leader expects a restart and
-        waits longer than usual before marking the node down.
+        Notifies the leader. With `host_shutdown`, which says that `stop_tasks` has succeeded, it marks the
+        node down at once. Otherwise it expects a restart and waits longer than usual.
         """
         for task in (self._join_task, self._resume_task):
             if task is not None:

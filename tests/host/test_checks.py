@@ -134,3 +134,8 @@ def test_real_ports_are_detected_and_probed() -> None:
         assert (port, "tcp") in probe.bound_ports()
         assert probe.connect_error(f"127.0.0.1:{port}") == ""
         assert probe.connect_error(f"127.0.0.1:{deaf.getsockname()[1]}") == "Connection refused"
+
+
+def test_a_daemon_without_the_shutdown_unit_gets_a_warning() -> None:
+    [added] = set(findings(replace(NOT_IN_CLUSTER, lacks_shutdown_unit=True))) - set(findings(NOT_IN_CLUSTER))
+    assert (added.check, added.status, added.fix) == ("shutdown", "warning", "Run `swarmpy install`.")

@@ -5,16 +5,25 @@ from __future__ import annotations
 import json
 import os
 from dataclasses import replace
-from importlib import resources
 from pathlib import Path
 
 import pytest
 
 from swarmpy.host import probe
 from swarmpy.host.changes import InstallError, Remove, Run, Write
-from swarmpy.host.installation import API, DAEMON_JSON, MODULES, RECORD, UNIT, Machine, install, uninstall
+from swarmpy.host.installation import (
+    API,
+    DAEMON_JSON,
+    MODULES,
+    RECORD,
+    SHUTDOWN_UNIT,
+    UNIT,
+    Machine,
+    install,
+    uninstall,
+)
 
-PACKAGED = resources.files("swarmpy.host").joinpath("swarmpy.service").read_text()
+PACKAGED = probe.packaged_units()
 BARE = Machine(
     kernel="6.1.0-18-amd64", systemd=True, python="/opt/v/bin/python", modules=("vxlan", "ip_vs"),
     engine_unit="ExecStart=/usr/bin/dockerd", engine_running=True, engine_version="26.1.5",
@@ -80,6 +89,16 @@ def test_other_keys_are_kept_and_uninstalling_restores_the_file(config: dict) ->
     assert {path: json.loads(text) for path, text in left.files.items()} == {DAEMON_JSON: config}
 
 
+def test_an_upgrade_adds_the_shutdown_unit_before_the_restart_that_starts_it() -> None:
+    old = installed(BARE)
+    old = replace(old, files={path: text for path, text in old.files.items() if path != SHUTDOWN_UNIT})
+    changes = install(old, PACKAGED)
+    written = changes.index(Write(SHUTDOWN_UNIT, PACKAGED[SHUTDOWN_UNIT], None))
+    assert written < changes.index(Run(("systemctl", "daemon-reload")))
+    [wants] = [line for line in PACKAGED[UNIT].splitlines() if line.startswith("Wants=")]
+    assert SHUTDOWN_UNIT.name in wants.split()
+
+
 def test_uninstalling_undoes_everything() -> None:
     machine = installed(BARE)
     assert after(machine, uninstall(machine, force=False)) == BARE
@@ -117,7 +136,7 @@ def test_a_users_own_context_of_that_name_is_left_alone() -> None:
             "--state-dir /srv/s",
         ),
         (
-            replace(BARE, files={UNIT: PACKAGED.replace("$SWARMPY_OPTS", "$SWARMPY_OPTS -x")}),
+            replace(BARE, files={UNIT: PACKAGED[UNIT].replace("$SWARMPY_OPTS", "$SWARMPY_OPTS -x")}),
             r"custom options to the daemon \(-x\)",
         ),
         (replace(BARE, files={RECORD: "{"}), "is damaged"),
@@ -129,7 +148,7 @@ def test_unmet_preconditions_are_rejected(machine: Machine, message: str) -> Non
 
 
 @pytest.mark.parametrize(
-    "unit", ["ExecStart=/usr/bin/env swarmpy daemon\n", PACKAGED], ids=["0.1.0", "packaged"]
+    "unit", ["ExecStart=/usr/bin/env swarmpy daemon\n", PACKAGED[UNIT]], ids=["0.1.0", "packaged"]
 )
 def test_a_unit_that_was_copied_by_hand_is_replaced(unit: str) -> None:
     assert installed(replace(BARE, files={UNIT: unit})).files[UNIT] == installed(BARE).files[UNIT]

@@ -128,6 +128,7 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
     [wheel] = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         assert "swarmpy/host/swarmpy.service" in archive.namelist()
+        assert "swarmpy/host/swarmpy-shutdown.service" in archive.namelist()
         assert archive.read("swarmpy/host/install.sh") == INSTALL.read_bytes()
         assert archive.read("swarmpy/host/requirements.lock") == (ROOT / "requirements.lock").read_bytes()
     tools = ("pytest", "pytest-asyncio", "pytest-timeout", "pytest-xdist", "hypothesis")

@@ -2,6 +2,7 @@
 
     python -m tests.qemu                     run all cases and print a table; exit 0 only if all pass
     python -m tests.qemu -k encrypted        run matching cases (pytest's -k)
+    python -m tests.qemu --reboot            check that a reboot stops tasks gracefully
     python -m tests.qemu --bench [--write]   benchmark overlay networks against Docker Swarm
     python -m tests.qemu --hold              boot, print the ssh command, and wait for EOF or Ctrl-C
 
@@ -22,7 +23,7 @@ from types import FrameType
 from xml.etree import ElementTree
 
 from tests import report
-from tests.qemu import image, machine
+from tests.qemu import image, machine, reboot
 from tests.qemu.errors import MachineError
 
 CASES = (
@@ -56,6 +57,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument(
         "-k", dest="only", default="", metavar="WORDS", help="run matching cases (pytest's -k)"
     )
+    parser.add_argument("--reboot", action="store_true", help="check that a reboot stops tasks gracefully")
     parser.add_argument("--bench", action="store_true", help="benchmark against Docker Swarm")
     report.add_write_option(parser)
     parser.add_argument("--hold", action="store_true", help="boot, print the ssh command, and wait")
@@ -69,6 +71,8 @@ def main(argv: list[str]) -> int:
             made.bring(image.ROOT, _files())
             if args.hold:
                 return _hold(made)
+            if args.reboot:
+                return _reboot(made)
             if args.bench:
                 return _bench(made, write=args.write)
             return _cases(made, args.only)
@@ -78,6 +82,16 @@ def main(argv: list[str]) -> int:
     except KeyboardInterrupt:
         print("\nNO RESULTS: interrupted", file=sys.stderr)
         return 130
+
+
+def _reboot(made: machine.Machine) -> int:
+    try:
+        reboot.check(made, _log)
+    except AssertionError as error:
+        _log(f"FAILED: {error}")
+        return 1
+    _log("passed")
+    return 0
 
 
 def _bench(made: machine.Machine, *, write: bool) -> int:

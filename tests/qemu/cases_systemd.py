@@ -153,7 +153,7 @@ def outside() -> Iterator[None]:
 
 @pytest.fixture(scope="module", autouse=True)
 def units() -> Iterator[None]:
-    """Install the commands and the shipped unit file, as a package would."""
+    """Install the commands and the shipped unit files, as a package would."""
     bin_ = Path("/usr/local/bin")
     for name, text in (
         ("swarmpy", SWARMPY),
@@ -161,7 +161,8 @@ def units() -> Iterator[None]:
     ):
         (bin_ / name).write_text(text)
         (bin_ / name).chmod(0o755)
-    shutil.copy(ROOT / "deploy" / "swarmpy.service", UNITS)
+    for unit in (ROOT / "deploy").glob("*.service"):
+        shutil.copy(unit, UNITS)
     Path("/etc/docker").mkdir(exist_ok=True)
     Path("/etc/docker/daemon.json").write_text(json.dumps({"live-restore": True}))
     run("systemctl", "daemon-reload")

@@ -27,7 +27,7 @@ _EMULATOR = "qemu-system-x86_64"
 _NEEDED = (_EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT_SECONDS = 300.0
-_KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off apparmor=0"
+_KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0"
 # Under emulation, reading any clock but the TSC stops all CPUs, and RCU grace periods take seconds.
 # Translated code is reused only at the same address.
 _KERNEL_ARGUMENTS += " tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
@@ -115,6 +115,19 @@ class Machine:
             else:
                 return time.monotonic() - started
 
+    def reboot(self) -> None:
+        """Reboot through systemd, and wait until ssh works again. Raises MachineError."""
+        ask = "cat /proc/sys/kernel/random/boot_id"
+        before, give_up = self.run(ask), time.monotonic() + 2 * _BOOT_SECONDS
+        with suppress(MachineError):  # the connection may end first
+            self.run("systemctl reboot")
+        while time.monotonic() < give_up:
+            with suppress(MachineError):
+                if self.run(ask, deadline=60) != before:
+                    return
+            time.sleep(2)
+        raise MachineError(f"the VM did not reboot: {self._console_tail()}")
+
     def _console_tail(self) -> str:
         return self._console.read_text(errors="replace").strip()[-2000:] or "(no console output)"
 
@@ -146,7 +159,7 @@ def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterato
 def _command(image: Image, console: Path, port: int, processors: int, memory: int) -> Sequence[str]:
     return [
         _EMULATOR, "-accel", "tcg,thread=multi", "-cpu", "max,la57=off", "-smp", str(processors), "-m", str(memory),
-        "-nodefaults", "-display", "none", "-no-reboot",
+        "-nodefaults", "-display", "none",
         "-kernel", str(image.kernel), "-initrd", str(image.initrd), "-append", _KERNEL_ARGUMENTS,
         "-drive", f"file={image.disk},if=virtio,format=raw,snapshot=on,cache=unsafe",
         "-netdev", f"user,id=net,restrict=on,hostfwd=tcp:127.0.0.1:{port}-:22",

@@ -153,7 +153,7 @@ class Worker:
         """Keys whose action finished after the last poll began, which may therefore not show its result."""
         self._just_created: dict[str, Container] = {}
         """New containers by task ID, kept until a poll includes them so that they can start at once."""
-        self._empty = asyncio.Event()
+        self._empty, self._shutting_down = asyncio.Event(), False
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
         self._unsaved, self._backoff = False, Backoff(logger)
         self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
@@ -213,6 +213,28 @@ class Worker:
     async def wait_empty(self) -> None:
         """Wait until no tasks, containers or actions remain."""
         await self._empty.wait()
+
+    def begin_shutdown(self) -> None:
+        """Start no more containers, because the host is shutting down."""
+        self._shutting_down = True
+        self._trigger.refresh()
+
+    def stop_task(self, key: str) -> None:
+        """Shut a task down as if the leader had asked for it."""
+        local = self.tasks[key]
+        self.tasks[key] = replace(local, assigned=replace(local.assigned, desired=TaskState.SHUTDOWN))
+        self.save_soon()
+
+    def started_tasks(self) -> set[str]:
+        """Return the IDs of the tasks whose container is running or may be."""
+        started = (TaskState.STARTING, TaskState.RUNNING)
+        keys = {key for key, local in self.tasks.items() if local.status.state in started}
+        return keys | {container.task_id for container in self._containers or () if container.alive}
+
+    @property
+    def engine_available(self) -> bool:
+        """Whether the Engine answered the last request for its containers."""
+        return self._containers is not None
 
     def _release(self, key: str) -> None:
         local = self.tasks.get(key)
@@ -377,6 +399,7 @@ class Worker:
                 booted_at=self._clock.boot_time(),
                 payloads=self.payloads,
                 devices=self._devices.access,
+                shutting_down=self._shutting_down,
             )
             actions = p.plan(self._clock.now(), node_state)
             for action in actions:

@@ -19,7 +19,7 @@ from swarmpy.model.commands import (
     UpdateNode,
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
-from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
+from swarmpy.model.lifecycle import MESSAGE_LEFT, MESSAGE_SHUTTING_DOWN, NodeState, Role
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
@@ -35,7 +35,6 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 MESSAGE_RESTARTING = "daemon is restarting"
-MESSAGE_SHUTTING_DOWN = "host is shutting down"
 ROLES = ("worker", "manager")
 AVAILABILITIES = ("active", "pause", "drain")
 REVOCATION_GRACE_NS = 7 * 24 * 3600 * 1_000_000_000
@@ -260,14 +259,15 @@ def _resolve_address(state: ClusterState, node: Node, reported: str) -> str:
 
 def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -> tuple[list[Change], Result]:
     """Record a daemon shutdown. A restarting daemon gets a grace period, because its containers keep running.
-    A host shutdown stops them, so the node is marked down immediately.
+    Before a host shutdown they have been stopped, so the node is marked down immediately.
     """
     node = require_node(state, command.node)
     if command.host_shutdown:
         status = replace(
             node.status, state=NodeState.DOWN, message=MESSAGE_SHUTTING_DOWN, since=now, grace_until=0
         )
-        return [Put(replace(node, status=status), MESSAGE_SHUTTING_DOWN)], Result(id=node.id)
+        down = replace(node, status=status, description=replace(node.description, problem=""))
+        return [Put(down, MESSAGE_SHUTTING_DOWN)], Result(id=node.id)
     status = replace(node.status, grace_until=now + RESTART_GRACE)
     if status.state is NodeState.DISCONNECTED:
         status = replace(status, message=MESSAGE_RESTARTING)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from swarmpy.model.lifecycle import Availability, NodeState
+from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN, Availability, NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
 
@@ -29,6 +29,13 @@ def is_active(node: Node | None) -> bool:
     return node is not None and availability(node) == Availability.ACTIVE
 
 
+def is_shutting_down(node: Node | None) -> bool:
+    """Return whether the node waits for its tasks to stop, so that its host can shut down."""
+    return node is not None and node.description.problem == MESSAGE_SHUTTING_DOWN
+
+
 def is_usable(node: Node | None) -> bool:
-    """Return whether tasks may remain on the node: it exists and is neither down nor drained."""
-    return node is not None and is_reachable(node) and availability(node) != Availability.DRAIN
+    """Return whether tasks may remain on the node: it exists and is not down, shutting down or drained."""
+    if node is None or not is_reachable(node) or is_shutting_down(node):
+        return False
+    return availability(node) != Availability.DRAIN

@@ -14,7 +14,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.syntax.durations import parse_duration
-from swarmpy.plan.nodes.status import is_reachable, is_usable
+from swarmpy.plan.nodes.status import is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.state.snapshot import ClusterState
 
@@ -45,8 +45,8 @@ def move_timeout(labels: Mapping[str, str]) -> int:
 def is_displaced(state: ClusterState, task: Task) -> bool:
     """Return whether the task must leave its node, but keeps serving until its turn to move.
 
-    Other tasks stop at once: those that serve nothing yet, those of jobs, and those that cannot be replaced
-    elsewhere because their service is global or never restarts.
+    Other tasks stop at once: those that serve nothing yet, those of jobs, those whose host is shutting down,
+    and those that cannot be replaced elsewhere because their service is global or never restarts.
     """
     if (
         task.job
@@ -55,7 +55,9 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
     ):
         return False
     node = state.nodes.get(task.node_id)
-    must_leave = is_reachable(node) and (is_evicted(task) or not is_usable(node))
+    must_leave = (
+        is_reachable(node) and not is_shutting_down(node) and (is_evicted(task) or not is_usable(node))
+    )
     return must_leave and task.view.restart_policy.condition != "none"
 
 

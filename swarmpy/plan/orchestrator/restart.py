@@ -1,13 +1,13 @@
-"""Restart supervisor: replaces tasks that have terminated or whose node is down or drained.
+"""Restart supervisor: replaces tasks that have terminated or whose node is down, shutting down or drained.
 
 Running tasks that can be moved gracefully are left to `drainer`.
 """
 
 from __future__ import annotations
 
-from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
+from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
-from swarmpy.plan.nodes.status import is_active, is_usable
+from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible
@@ -65,7 +65,9 @@ def replacement_reason(state: ClusterState, task: Task) -> str:
         return ""
     if node is None:
         return "its node was removed"
-    return f"node {node.hostname} is {'down' if node.status.state == NodeState.DOWN else 'drained'}"
+    if not is_reachable(node):
+        return f"node {node.hostname} is down"
+    return f"node {node.hostname} is {'shutting down' if is_shutting_down(node) else 'drained'}"
 
 
 def _is_frozen(state: ClusterState, service: Service, node_id: str) -> bool:

@@ -20,7 +20,13 @@ from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
-from swarmpy.sim.checkers.updates import UpdateChecker, check_start_first, is_start_first, slot_key
+from swarmpy.sim.checkers.updates import (
+    UpdateChecker,
+    check_start_first,
+    is_start_first,
+    loses_tasks,
+    slot_key,
+)
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.runtime.clock import LONGER_THAN_ANY_RUN
@@ -113,10 +119,9 @@ class SlotChecker(Checker):
                 (f"task {task.name} is restart {count} of its slot; the limit is {policy.max_attempts}"),
             )
         node = new.nodes.get(before.node_id)
-        usable = node is not None and node.status.state is not NodeState.DOWN
         if before.id in new.tasks:
             before = new.tasks[before.id]
-        if usable and node is not None and node.view.availability != "drain" and before.status.state in (
+        if not loses_tasks(node) and before.status.state in (
             TaskState.FAILED, TaskState.COMPLETE, TaskState.REJECTED,
         ):  # fmt: skip
             self.earliest_start[task.id] = before.state_since + policy.delay

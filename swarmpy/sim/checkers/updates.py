@@ -10,9 +10,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
-from swarmpy.model.objects import Service, Task, UpdateStatus
+from swarmpy.model.objects import Node, Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.nodes.status import is_shutting_down
 from swarmpy.plan.orchestrator import stop_first
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.scheduler.filters import task_requirements
@@ -208,11 +209,7 @@ class UpdateChecker:
         known, before = old.tasks.get(task.id), self._tasks.get(task.replaces)
         if known is None or known.status.state >= TaskState.ASSIGNED or before is None or not before.node_id:
             return False
-        nodes = [state.nodes.get(before.node_id) for state in (old, new)]
-        return any(
-            node is None or node.status.state is NodeState.DOWN or node.view.availability == "drain"
-            for node in nodes
-        )
+        return any(loses_tasks(state.nodes.get(before.node_id)) for state in (old, new))
 
     # ------------------------------------------------------------ convergence
 
@@ -282,6 +279,13 @@ def _failed_within_monitor(task: Task, config: UpdateConfig) -> bool:
     return exited_on_its_own(task) and task.ran_for < config.monitor
 
 
+def loses_tasks(node: Node | None) -> bool:
+    """Whether the node is removed, down, shutting down or drained."""
+    if node is None or is_shutting_down(node):
+        return True
+    return node.status.state is NodeState.DOWN or node.view.availability == "drain"
+
+
 def _is_waiting_for_node(state: ClusterState, task: Task) -> bool:
     """Whether a global service's task is waiting for a node that is not active or has no Engine."""
     node = state.nodes.get(task.node_id)
@@ -301,8 +305,7 @@ def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> 
     return (before.spec_version != task.spec_version and before.desired == TaskState.RUNNING
             and before.status.state not in TERMINAL
             and (current.status.state not in TERMINAL or cancelled)
-            and node is not None and node.status.state is not NodeState.DOWN
-            and node.view.availability != "drain")  # fmt: skip
+            and not loses_tasks(node))  # fmt: skip
 
 
 def _is_blocked_by(task: Task, old: Task) -> bool:
@@ -320,8 +323,7 @@ def check_start_first(
     if service is None or node is None or not is_start_first(service):
         return
     stopped = before.desired == TaskState.RUNNING and after.desired == TaskState.SHUTDOWN
-    healthy = after.status.state is TaskState.RUNNING and node.status.state is not NodeState.DOWN
-    if not stopped or not healthy or node.view.availability == "drain":
+    if not stopped or after.status.state is not TaskState.RUNNING or loses_tasks(node):
         return
     siblings = [
         item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(after) and item is not after

@@ -13,7 +13,7 @@ import pytest
 from swarmpy.adapters.raft import RaftLog
 from swarmpy.adapters.raft.consensus.core import Core
 from swarmpy.model.commands import CreateService
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.node import record
 from swarmpy.ports import RaftError, RaftMember, RaftRole, RemoteError, TransportError
 from swarmpy.sim.fakes.disk import SimDisk
@@ -431,24 +431,6 @@ def test_node_is_down_after_restart_grace_expires() -> None:
         lost = cluster.operator.node_of(cluster.sim.machines["w1"])
         await cluster.operator.stop_daemon(cluster.sim.machines["w1"])
         await asyncio.sleep(32)
-        assert lost not in (await running_tasks(cluster, 8)).values()
-
-    run_scenario(scene)
-
-
-def test_host_shutdown_marks_node_down_immediately() -> None:
-    async def scene(cluster: ClusterScenario) -> None:
-        await running_tasks(cluster, 8)
-        box = cluster.sim.machines["w1"]
-        lost, node = cluster.operator.node_of(box), box.program_state["node"]
-
-        async def shut_down() -> str:
-            await node.stop(host_shutdown=True)
-            return ""
-
-        await cluster.operator.run_on(box, shut_down(), "shuts down")
-        assert cluster.latest.nodes[lost].status.state is NodeState.DOWN
-        take_down(box, power=True)
         assert lost not in (await running_tasks(cluster, 8)).values()
 
     run_scenario(scene)

@@ -16,7 +16,7 @@ from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, resolve_host, so
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
-from swarmpy.host.installation import DAEMON_JSON, STATE_DIR, engine_config
+from swarmpy.host.installation import DAEMON_JSON, SHUTDOWN_UNIT, STATE_DIR, UNIT, engine_config
 
 ENGINE_HOST = "unix:///var/run/docker.sock"
 
@@ -126,4 +126,5 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         managers=errors,
         free_bytes={directory: probe.free_bytes(Path(directory)) for directory in directories if directory},
         clock_synchronized=probe.clock_synchronized(),
+        lacks_shutdown_unit=probe.is_active(UNIT.name) and not probe.is_active(SHUTDOWN_UNIT.name),
     )

@@ -7,7 +7,6 @@ import pwd
 import sys
 import time
 from collections.abc import Sequence
-from importlib import resources
 from pathlib import Path
 
 from swarmpy import __version__
@@ -26,10 +25,9 @@ _RELOAD_TIMEOUT = 15.0
 
 def install(parsed: ParsedArgs) -> int:
     """Install the systemd service and start it, or restart it with this version."""
-    unit = resources.files("swarmpy.host").joinpath("swarmpy.service").read_text(encoding="utf-8")
     try:
         machine = _inspect_host(parsed)
-        changes = installation.install(machine, unit)
+        changes = installation.install(machine, probe.packaged_units())
     except InstallError as error:
         raise CommandError(f"swarmpy install: {error}. Nothing was changed.") from None
     if not _apply_changes("install", changes, dry_run=parsed.get_bool("dry-run")):
@@ -109,7 +107,7 @@ def _inspect_host(parsed: ParsedArgs) -> Machine:
     files = probe.files(installation.FILES)
     engine_unit = probe.output("systemctl", "cat", "docker.service")
     # Querying a stopped Engine would start it through socket activation.
-    running = probe.output("systemctl", "is-active", "docker.service") is not None
+    running = probe.is_active("docker.service")
     engine = try_get(ENGINE_HOST, "/info", "the Docker Engine")[0] if running else None
     status = try_get(API, "/swarmpy/v1/status", "the swarmpy daemon")[0] if running else None
     users = [pwd.getpwuid(os.geteuid()).pw_name]

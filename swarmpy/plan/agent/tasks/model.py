@@ -102,6 +102,8 @@ class WorkerState(msgspec.Struct, frozen=True):
     """The secrets and configs that the leader has sent, by ID."""
     devices: DeviceAccess | None = None
     """The devices and privileges that this node allows."""
+    shutting_down: bool = False
+    """Whether the host is shutting down, so that no container may start."""
 
 
 # ---- actions; `key` is the task ID, or the container ID if no task is known

@@ -106,7 +106,7 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
             continue
         actions.extend(_plan_task(now, node_state, local, containers[0] if containers else None))
         actions.extend(_remove_surplus(containers[1:], node_state))
-    if node_state.complete:
+    if node_state.complete or node_state.shutting_down:
         orphans = sorted((item for group in by_task.values() for item in group), key=lambda item: item.id)
         actions.extend(_remove_surplus(orphans, node_state))
     return tuple(actions)
@@ -143,6 +143,23 @@ def _plan_task(
         return _plan_terminal(local, container)
     if local.assigned.desired >= TaskState.SHUTDOWN:
         return _plan_shutdown(now, local, container)
+    if node_state.shutting_down and not (container and container.alive):
+        return _plan_host_shutdown(now, local, container)
+    return _plan_wanted(now, node_state, local, container)
+
+
+def _plan_host_shutdown(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
+    """Start nothing. An exit is no failure now: what the task depends on may have been stopped before it."""
+    if container is None or container.state == "created":
+        return ()
+    if container.exit_code == 0 or local.stop_reason:
+        return (_report_exit(now, local, container),)
+    return _plan_shutdown(now, local, container)
+
+
+def _plan_wanted(
+    now: int, node_state: WorkerState, local: LocalTask, container: Container | None
+) -> tuple[Action, ...]:
     violation = policy_violation(_device_request(local), node_state.devices)
     if local.engine_error or (violation and (container is None or container.state == "created")):
         return (_report_error(now, local, local.engine_error or violation),)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.plan.cron.runs import is_idle
-from swarmpy.plan.nodes.status import availability, is_usable
+from swarmpy.plan.nodes.status import availability, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
 from swarmpy.plan.scheduler import constraints
@@ -41,6 +41,8 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
 
 def ineligible_reason(service: Service, node: Node) -> str:
     """Return why the node cannot run the global service (down, drained or constraints), or "" if it can."""
+    if is_shutting_down(node):
+        return "is shutting down"
     if not is_usable(node):
         return "is drained" if availability(node) == Availability.DRAIN else "is down"
     if not constraints.node_matches(service.view.task_template.placement.constraints, node):
