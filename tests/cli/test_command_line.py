@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
 from importlib import import_module
@@ -180,7 +181,7 @@ def test_completion_without_a_daemon_is_silent(swarmpy: Run) -> None:
 
 def test_bash_completes_with_the_script(daemon: FakeDaemon, env: dict[str, str]) -> None:
     daemon.cluster.create({"Name": "web", "TaskTemplate": {}})
-    script = (f"swarmpy() {{ {sys.executable} -m swarmpy \"$@\"; }}; eval \"$(swarmpy completion bash)\"; "
+    script = (f"swarmpy() {{ {shlex.quote(sys.executable)} -m swarmpy \"$@\"; }}; eval \"$(swarmpy completion bash)\"; "
               "COMP_WORDS=(swarmpy service ps w); COMP_CWORD=3; _swarmpy; echo \"${COMPREPLY[@]}\"")  # fmt: skip
     done = subprocess.run(
         ["bash", "-c", script], env=env, cwd=ROOT, capture_output=True, text=True, check=True

@@ -12,11 +12,19 @@ from swarmpy.lab import layout
 from swarmpy.lab.layout import Lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(120)]
-NOBODY = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"]
+LAB_AS_NOBODY = """
+import locale, os, sys
+from swarmpy.lab.main import main
+os.setgroups([])
+os.setgid(65534)
+os.setuid(65534)
+sys.exit(main(sys.argv[1:]))
+"""
+"""Imports first, because only their owner may be able to read the clone and its Python."""
 
 
-def lab(*words: str, before: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
-    line = [*before, sys.executable, "-m", "swarmpy", "lab", *words]
+def lab(*words: str, program: tuple[str, ...] = ("-m", "swarmpy", "lab")) -> subprocess.CompletedProcess[str]:
+    line = [sys.executable, *program, *words]
     return subprocess.run(line, capture_output=True, text=True, check=False)
 
 
@@ -65,7 +73,7 @@ def test_ipvs_is_checked_before_creating_anything(pair: Lab) -> None:
 
 @pytest.mark.parametrize("verb", ["up", "down", "status"])
 def test_non_root_user_gets_sudo_hint(pair: Lab, verb: str) -> None:
-    done = lab(verb, "--name", pair.name, before=tuple(NOBODY))
+    done = lab(verb, "--name", pair.name, program=("-c", LAB_AS_NOBODY))
     assert done.returncode == 1
     assert "sudo" in done.stderr
     assert (done.stdout, done.stderr.count("\n")) == ("", 1)
