@@ -22,11 +22,11 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.ca import CaApi
+from swarmpy.api.resources.cron import JobRunsApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
 from swarmpy.api.resources.images import ImagesApi
 from swarmpy.api.resources.info import InfoApi
-from swarmpy.api.resources.job_runs import JobRunsApi
 from swarmpy.api.resources.logs import LogsApi
 from swarmpy.api.resources.networks import NetworksApi
 from swarmpy.api.resources.nodes import NodesApi
@@ -35,11 +35,11 @@ from swarmpy.api.resources.rebalance import RebalanceApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.resources.stacks import StacksApi
-from swarmpy.api.resources.stats import StatsApi
 from swarmpy.api.resources.summary import SummaryApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
+from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
 from swarmpy.api.task_access.docker import RemoteContainers

@@ -21,12 +21,12 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.node import addresses, reconnect
 from swarmpy.node.address_monitor import AddressMonitor, NodeAddress
 from swarmpy.node.autolock import Autolock
+from swarmpy.node.ca_rotation import RotationFollower
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.leader_client import LeaderClient
 from swarmpy.node.raft_member import LocalRaftMember
 from swarmpy.node.record import MembershipRecord, RecordStore
 from swarmpy.node.renewal import CertificateRenewer
-from swarmpy.node.rotation import RotationFollower
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity
 from swarmpy.pki.keyring import Keyring

@@ -95,7 +95,7 @@ GROUP = CommandGroup(
         Command(
             "run",
             "Run a job now, and wait for its result",
-            "swarmpy.cli.commands.service.runs:run",
+            "swarmpy.cli.commands.service.cron:run",
             args="SERVICE",
             count=(1, 1),
             flags=(
@@ -108,7 +108,7 @@ GROUP = CommandGroup(
         Command(
             "runs",
             "List the latest runs of a scheduled job",
-            "swarmpy.cli.commands.service.runs:list_runs",
+            "swarmpy.cli.commands.service.cron:list_runs",
             args="SERVICE",
             count=(1, 1),
             flags=(FORMAT,),
