@@ -62,7 +62,7 @@ def stack_of(directory, *texts):
 
 
 def test_the_documented_stack_file(tmp_path):
-    page = (Path(__file__).parents[2] / "docs/how-to/devices.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/how-to/devices.md").read_text()
     stack = stack_of(tmp_path, re.search("```yaml\n(.*?)```", page, re.DOTALL)[1])
     assert not stack.warnings
     assert {spec["Name"]: labels_of(spec) for spec in stack.services} == {
