@@ -167,3 +167,48 @@ async def test_logs(rig: Rig) -> None:
 
 async def test_other_commands_reach_engine(rig: Rig) -> None:
     assert "1.41" in await docker(rig, "version")
+
+
+AUTOSCALED = """
+version: "3.8"
+services:
+  web:
+    image: nginx:1.25
+    environment: {B: "1", A: "2"}
+    ports: ["8080:80"]
+    ulimits: {nproc: 100, nofile: 200, core: 0}
+    cap_add: [NET_ADMIN]
+    deploy:
+      replicas: 1
+      labels: {io.swarmpy.autoscale: "min=2,max=4,cpu=70"}
+"""
+
+
+@pytest.mark.parametrize("made_by", ["stack", "api"])
+async def test_setting_the_count_of_an_autoscaled_service_fails(rig: Rig, made_by: str) -> None:
+    if made_by == "stack":
+        (file := rig.socket.with_name("stack.yaml")).write_text(AUTOSCALED)
+        for _ in range(2):  # the file's count differs from the service's
+            await docker(rig, "stack", "deploy", "--resolve-image", "never", "-c", str(file), "s")
+    else:
+        limits = [{"Name": name, "Soft": 9, "Hard": 9} for name in ("nproc", "core")]
+        spec = {
+            "Name": "s_web",
+            "Labels": {"io.swarmpy.autoscale": "min=2,max=4,cpu=70"},
+            "TaskTemplate": {
+                "ContainerSpec": {"Image": "nginx:1.25", "Env": ["B=1", "A=2"], "Ulimits": limits}
+            },
+            "EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080, "HostIP": "127.0.0.1"}]},
+        }
+        assert (await rig.call("POST", "/services/create", spec))[0] == 201
+    before = rig.control.current.service_named("s_web")
+    for words in (["scale", "s_web=3"], ["scale", "s_web=0"], ["update", "--replicas", "9", "s_web"]):
+        output = await docker(rig, "service", words[0], "-d", *words[1:], code=1)
+        assert ("is autoscaled" in output, "scaled to" in output) == (True, False)
+    assert rig.control.current.service_named("s_web") == before
+
+    await docker(rig, "service", "scale", "-d", "s_web=2")
+    update = ("service", "update", "-d", "--replicas", "3")
+    assert "runs 2 replicas instead of 3" in await docker(rig, *update, "--env-add", "C=3", "s_web")
+    await docker(rig, *update, "--label-rm", "io.swarmpy.autoscale", "s_web")
+    assert rig.control.current.service_named("s_web").view.replicas == 3

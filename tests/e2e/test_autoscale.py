@@ -39,7 +39,7 @@ def test_flag_sets_the_bounds_and_takes_over_the_count(cluster: Cluster) -> None
     assert (
         "is autoscaled" in cluster.swarmpy("service", "update", "--replicas", "3", "web", check=False).stderr
     )
-    assert "runs 2 replicas instead of 3" in cluster.docker("service", "scale", "-d", "web=3").stderr
+    assert "is autoscaled" in cluster.docker("service", "scale", "-d", "web=3", check=False).stderr
     assert "autoscaling between 2 and 4 replicas" in cluster.swarmpy("explain", "web").stdout
     cluster.swarmpy("service", "update", "-d", "--autoscale", "none", "--replicas", "1", "web")
     assert replicas(cluster, "web") == 1

@@ -214,6 +214,18 @@ def test_update_keeps_the_count_within_the_new_bounds() -> None:
     assert scaled.service.view.replicas == 3
 
 
+def test_a_request_to_scale_is_refused() -> None:
+    scaled = Scaled()
+    read = scaled.service
+    scaled.load(3, 3, 3)
+    with pytest.raises(FailedPrecondition, match="autoscaled, so its replica count cannot be set to 2"):
+        scaled.deploy(read.spec)
+    with pytest.raises(FailedPrecondition, match="cannot be set to 9"):
+        scaled.deploy(read.spec.replace('"Replicas":2', '"Replicas":9'), read.version)
+    assert scaled.deploy(read.spec, read.version) == ()  # its count was the autoscaler's when it was read
+    assert scaled.deploy(scaled.service.spec) == ()
+
+
 def test_stack_plan_shows_no_change_of_the_count() -> None:
     scaled = at_six()
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
+from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model.commands import AutoscaleService, Result
-from swarmpy.model.errors import InvalidArgument, NotFound, OutOfSequence
+from swarmpy.model.commands import AutoscaleService, Result, UpdateService
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
-from swarmpy.model.specs import ServiceSpec
+from swarmpy.model.specs import ServiceSpec, parse_spec
 from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -68,6 +70,38 @@ def is_in_sequence(service: Service, version: int, spec: ServiceSpec) -> bool:
     """
     base = service.autoscale.base_version if service.autoscale and policy_of(spec) else 0
     return (base or service.version) <= version <= service.version
+
+
+def check_not_scaling(service: Service, updated: Service, command: UpdateService) -> None:
+    """Reject an update of nothing but an autoscaled service's count. Raises FailedPrecondition.
+
+    Such a client sends back the spec that it read, which has the `Runtime` that admission adds. `docker stack
+    deploy` does not: the count in its file is only the initial one.
+    """
+    old, sent = service.requested.view, parse_spec(command.spec)
+    asked = ((sent.get("Mode") or {}).get("Replicated") or {}).get("Replicas", old.replicas)
+    if not policy_of(old) or asked == old.replicas or not sent["TaskTemplate"].get("Runtime"):
+        return
+    if _comparable(old) != _comparable(updated.view):
+        return
+    decisions = service.autoscale.decisions if service.autoscale else ()
+    if command.version != service.version and any(decision.old == asked for decision in decisions):
+        return  # the autoscaler has changed the count since the sender read it
+    raise FailedPrecondition(
+        f"service {service.name} is autoscaled, so its replica count cannot be set to {asked}: change min "
+        f"and max in the label {autoscale.LABEL}, or remove that label"
+    )
+
+
+def _comparable(spec: ServiceSpec) -> Any:
+    """Return the spec without what Docker's CLI changes unasked: empty sections and the order of lists."""
+
+    def reduced(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: kept for key, item in value.items() if (kept := reduced(item))}
+        return sorted(repr(reduced(item)) for item in value) if isinstance(value, list | tuple) else value
+
+    return reduced(msgspec.to_builtins(spec))
 
 
 def settle_count(

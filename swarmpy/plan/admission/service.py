@@ -83,6 +83,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
+    autoscale.check_not_scaling(service, updated, command)
     stored = holds.hold_update(now, _relabel_released(now, state, service, updated), updated)
     return [Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
