@@ -18,7 +18,7 @@ logger = logging.getLogger(__name__)
 
 MAX_STREAMS = 64
 """Maximum concurrent streams. Each uses a connection, and possibly a child process."""
-OWN_LIMITS = {task_streams.EXEC: 128, task_streams.CONNECT: 256}
+OWN_LIMITS = {task_streams.EXEC: 128, task_streams.READ: 128, task_streams.CONNECT: 256}
 """Limits of the kinds that users keep open. They are counted apart, so that they cannot starve the others."""
 LINGER_TIMEOUT = 60.0
 """Seconds that a stream stays open after its handler has ended."""

@@ -1,4 +1,4 @@
-"""Stream handlers for exec, file copies and port forwarding in tasks (model/streams/task_access.py).
+"""Stream handlers for exec, logs, file copies and port forwarding in tasks (model/streams/task_access.py).
 
 A manager names an operation, never an Engine path, and only containers of this node's tasks are served.
 """
@@ -42,6 +42,11 @@ _OPERATIONS: dict[ts.Operation, tuple[str, str]] = {
     "archive.stat": ("HEAD", "/containers/{container}/archive"),
     "archive.get": ("GET", "/containers/{container}/archive"),
     "archive.put": ("PUT", "/containers/{container}/archive"),
+    "logs": ("GET", "/containers/{container}/logs"),
+    "top": ("GET", "/containers/{container}/top"),
+    "stats": ("GET", "/containers/{container}/stats"),
+    "changes": ("GET", "/containers/{container}/changes"),
+    "export": ("GET", "/containers/{container}/export"),
 }
 
 
@@ -58,6 +63,7 @@ class TaskStreams:
         """Return the handlers by stream kind."""
         return {
             ts.REQUEST: self._guarded(ts.RequestParams, self._request),
+            ts.READ: self._guarded(ts.RequestParams, self._request),
             ts.EXEC: self._guarded(ts.ExecParams, self._exec),
             ts.CONNECT: self._guarded(ts.ConnectParams, self._connect),
         }

@@ -59,6 +59,7 @@ async def test_the_read_only_socket_reaches_no_task(rig: Rig) -> None:
         for method, route in (
             ("POST", f"/containers/{CONTAINER}/exec"), ("POST", f"/exec/{EXEC}/start"),
             ("POST", f"/exec/{EXEC}/resize"), ("GET", f"/exec/{EXEC}/json"),
+            *(("GET", f"/containers/{CONTAINER}/{name}") for name in ("logs", "top", "stats", "changes", "export")),
             *((method, f"/containers/{CONTAINER}/archive") for method in ("HEAD", "GET", "PUT")),
             ("GET", f"/swarmpy/v1/targets/{TASK.id}"), ("POST", f"/swarmpy/v1/targets/{TASK.id}/connect?port=80"),
         ):  # fmt: skip

@@ -156,9 +156,53 @@ def test_exec_cp_and_port_forward(shell: Shell, tmp_path: Path) -> None:
         for _ in range(2):
             assert b"version=1" in shell.exchange(port, b"GET / HTTP/1.0\r\n\r\n")
 
+    assert b"httpd" in shell.out("docker", "top", shell.name)
+    shell.script("echo logged >/proc/1/fd/1")
+    wait_until(lambda: b"logged\n" in shell.out("docker", "logs", shell.name), 30, "the line is logged")
+
     lines = [shell.logged(f"task {action} started") for action in ("exec", "copy", "port-forward")]
-    assert list(map(len, lines)) == [2, 2, 1]
+    assert list(map(len, lines)) == [3, 2, 1]
     assert all("caller_uid=" in line and "hunter2" not in line for group in lines for line in group)
+
+
+@pytest.mark.full
+def test_dockers_other_container_commands_work_or_name_the_node(shell: Shell, tmp_path: Path) -> None:
+    cluster, name = shell.cluster, shell.name
+    shell.script("touch /made; echo out >/proc/1/fd/1; echo err >/proc/1/fd/2")
+    with shell.started("docker", "logs", "-f", name) as following:
+        shell.expect(following.stderr.fileno(), b"err\n")
+        shell.script("echo later >/proc/1/fd/1")
+        shell.expect(following.stdout.fileno(), b"later\n")
+    for words in (
+        ["logs", name], ["logs", "-t", "--tail", "1", name], ["logs", "--since", "2999-01-01", name],
+        ["top", name, "-o", "pid,comm"], ["top", name, "--nonsense"], ["port", name],
+        ["stats", "--no-stream", "--format", "{{.Name}} {{.ID}}", name],
+    ):  # fmt: skip
+        ours, direct = (
+            cluster.docker(*words, node="m2", check=False),
+            cluster.engine(*words, node="w1", check=False),
+        )
+        assert (ours.returncode, ours.stdout, ours.stderr) == (
+            direct.returncode,
+            direct.stdout,
+            direct.stderr,
+        )
+    assert b"A /made\n" in shell.out("docker", "diff", shell.task)
+    shell.out("docker", "export", "-o", tmp_path / "root.tar", name)
+    with tarfile.open(tmp_path / "root.tar") as archive:
+        assert "made" in archive.getnames()
+    assert len(shell.logged("task copy started")) == 1
+
+    before = cluster.containers(SERVICE, "w1")
+    for words in (
+        *([verb, name] for verb in ("start", "stop", "restart", "kill", "pause", "unpause", "wait", "commit")),
+        ["rm", name], ["rm", "-f", name], ["rename", name, "other"], ["update", "--cpus", "1", name],
+        ["attach", "--no-stdin", name], ["start", "-a", name],
+    ):  # fmt: skip
+        result = shell.run("docker", *words)
+        assert (result.returncode != 0, b"is on node w1" in result.stderr) == (True, True), result
+    assert cluster.containers(SERVICE, "w1") == before
+    cluster.docker("kill", name, node="w1")
 
 
 @pytest.mark.full
@@ -297,6 +341,9 @@ def test_losing_the_node_is_an_error(shell: Shell) -> None:
         sessions = [stack.enter_context(shell.started(cli, *command)) for cli in CLIS]
         for process in sessions:
             shell.expect(process.stdout.fileno(), b"started")
+        shell.script("echo logged >/proc/1/fd/1")
+        logs = stack.enter_context(shell.started("docker", "logs", "-f", shell.name))
+        shell.expect(logs.stdout.fileno(), b"logged")
         # The copy comes last, because the Engine locks the container until its archive has been read.
         copy = stack.enter_context(shell.started("swarmpy", "cp", f"{SERVICE}:/big", "-"))
         shell.expect(copy.stdout.fileno(), b"big")
@@ -305,6 +352,7 @@ def test_losing_the_node_is_an_error(shell: Shell) -> None:
             _, errors = process.communicate(timeout=shell.timeout)
             assert process.returncode == 1
             assert (b"incomplete" if process is copy else b"lost the connection to node w1") in errors
+        assert logs.wait(shell.timeout) == 1
 
 
 @pytest.mark.full

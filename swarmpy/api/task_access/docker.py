@@ -1,4 +1,4 @@
-"""Docker's exec, archive and container inspect routes, for containers that the local Engine does not have.
+"""Docker's container and exec routes, for tasks' containers that the local Engine does not have.
 
 The ID of a relayed exec instance is the Engine's, followed by the task's ID in hexadecimal. Any manager can
 therefore route it without keeping state, and it never equals the ID of a local instance.
@@ -6,10 +6,12 @@ therefore route it without keeping state, and it never equals the ID of a local 
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from urllib.parse import quote, unquote
+from functools import partial
+from urllib.parse import parse_qs, quote, unquote
 
 import msgspec
 from aiohttp import web
@@ -23,6 +25,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.resources.tasks import render_task
+from swarmpy.api.task_access import refusals
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.objects import Task
@@ -33,9 +36,12 @@ from swarmpy.state.snapshot import ClusterState
 MAX_LOST_SESSIONS = 256
 _PATH_STAT = "X-Docker-Container-Path-Stat"
 _EXEC_ID = re.compile(r"(?P<engine>[0-9a-f]{64})(?P<task>(?:[0-7][0-9a-f])+)")
-_RELAYED_PATH = re.compile(
-    rf"(?:/v[0-9.]+)?/(?:containers/(?P<container>[^/]+)/(?:exec|archive)|exec/{_EXEC_ID.pattern}/\w+)"
+_CLAIMED_PATH = re.compile(
+    r"(?:/v[0-9.]+)?/(?:containers/(?P<container>[^/]+)(?:/(?P<verb>\w+))?|(?P<commit>commit)"
+    rf"|exec/{_EXEC_ID.pattern}/\w+)"
 )
+_READS: tuple[ts.Operation, ...] = ("logs", "top", "stats", "changes", "export")
+_STDERR = b"\x02\0\0\0"
 
 
 class _StartOptions(msgspec.Struct, rename="pascal", omit_defaults=True):
@@ -79,19 +85,28 @@ class RemoteContainers:
             ("HEAD", "/containers/{id}/archive", self.stat_path),
             ("GET", "/containers/{id}/archive", self.get_archive),
             ("PUT", "/containers/{id}/archive", self.put_archive),
+            *(("GET", f"/containers/{{id}}/{name}", partial(self.read, name)) for name in _READS),
+            *((method, path, partial(self.refuse, path)) for method, path in refusals.ALTERNATIVES),
         ]
 
     async def claims(self, path: str) -> bool:
         """Return whether a request that would be tunnelled to the local Engine is for these handlers."""
-        match, control = _RELAYED_PATH.fullmatch(path.partition("?")[0]), self._context.local.control
-        if match is None or control is None:
+        path, _, query = path.partition("?")
+        match = _CLAIMED_PATH.fullmatch(path)
+        if match is None or self._context.local.control is None:
             return False
-        if match["container"] is None:
+        if match["task"]:
             return True
-        reference = unquote(match["container"])
+        reference = (
+            parse_qs(query).get("container", [""])[0] if match["commit"] else unquote(match["container"])
+        )
         with suppress(ClusterError):  # the handler reports it, unless the container is local
-            if task_targets.by_container(await self._state(), reference) is None:
+            task = task_targets.by_container(await self._state(), reference)
+            if task is None:
                 return False
+            is_local = task.node_id == self._context.local.view().node_id
+            if is_local and not task.id.startswith(reference) and match["verb"] not in ("exec", "archive"):
+                return False  # even if the container is gone, or the Engine is busy with it
         try:
             path = f"/containers/{quote(reference, safe='')}/json"
             return (await self._context.engine.request("GET", path, timeout=GET_TIMEOUT)).status == 404
@@ -135,7 +150,7 @@ class RemoteContainers:
             return _response(*await _call(await self._container(request), "archive.stat", request))
 
     async def get_archive(self, request: web.Request) -> web.StreamResponse:
-        """GET /containers/{id}/archive. An archive has no room for an error, so that cuts the connection."""
+        """GET /containers/{id}/archive."""
         with plain_errors():
             remote = await self._container(request)
             async with remote.request("archive.get", dict(request.query), _chunks()) as (reply, chunks):
@@ -143,15 +158,7 @@ class RemoteContainers:
                     return _response(reply, await remote.read_body(chunks))
                 await audit_access(request, "task copy started", remote, direction="from-task")
                 headers = {"Content-Type": "application/x-tar", _PATH_STAT: reply.path_stat}
-                response = web.StreamResponse(headers=headers)
-                await response.prepare(request)
-                try:
-                    async for chunk in chunks:
-                        await response.write(chunk)
-                except ClusterError:
-                    if request.transport is not None:
-                        request.transport.abort()
-                return response
+                return await _stream(request, headers, chunks)
 
     async def put_archive(self, request: web.Request) -> web.Response:
         """PUT /containers/{id}/archive."""
@@ -160,6 +167,36 @@ class RemoteContainers:
             await audit_access(request, "task copy started", remote, direction="to-task")
             async with remote.request("archive.put", dict(request.query), archive) as (reply, chunks):
                 return _response(reply, await remote.read_body(chunks))
+
+    async def read(self, operation: ts.Operation, request: web.Request) -> web.StreamResponse:
+        """GET /containers/{id}/logs, top, stats, changes and export."""
+        with plain_errors():
+            remote = await self._container(request)
+            async with remote.request(operation, dict(request.query), _chunks(), ts.READ) as (reply, chunks):
+                if reply.status != 200:
+                    return _response(reply, await remote.read_body(chunks))
+                content_type = "application/json"
+                if operation == "logs":
+                    content_type = _stream_type(request, tty=remote.task.view.container.tty)
+                elif operation == "export":
+                    content_type = "application/x-tar"
+                    await audit_access(request, "task copy started", remote, direction="from-task")
+                return await _stream(request, {"Content-Type": content_type}, chunks)
+
+    async def refuse(self, path: str, request: web.Request) -> web.Response:
+        """Say where the container is. The status is not 404, which `docker rm -f` takes for success."""
+        skip_default_line()
+        with plain_errors():
+            remote = await self._container(request)
+        message = refusals.message(request.method, path, remote.task, remote.node.hostname)
+        if "Upgrade" not in request.headers:
+            raise HttpError(409, message)
+        # Docker's CLI discards the body of a refused upgrade, so the message goes in the stream.
+        tty, line = remote.task.view.container.tty, f"{message}\r\n".encode()
+        async with hijack(request, {"Content-Type": _stream_type(request, tty=tty)}) as sock:
+            frame = line if tty else _STDERR + len(line).to_bytes(4) + line
+            await asyncio.get_running_loop().sock_sendall(sock, frame)
+        return web.Response()
 
     # ------------------------------------------------------------ exec instances
 
@@ -186,12 +223,10 @@ class RemoteContainers:
             await audit_access(request, "task exec started", remote, tty=options.tty, detached=options.detach)
             if options.detach:
                 return _response(*await _call(remote, "exec.start", request, msgspec.json.encode(options)))
-            multiplexed = not options.tty and (api_version(request) or (1, 42)) >= (1, 42)
-            content_type = f"application/vnd.docker.{'multiplexed' if multiplexed else 'raw'}-stream"
             params = ts.ExecParams(target=remote.target, options=msgspec.to_builtins(options))
             async with (
                 remote.session(ts.EXEC, params) as stream,
-                hijack(request, {"Content-Type": content_type}) as sock,
+                hijack(request, {"Content-Type": _stream_type(request, tty=options.tty)}) as sock,
             ):
                 try:
                     await splice(sock, stream)
@@ -227,7 +262,8 @@ class RemoteContainers:
         return await self._context.control().wait_changed(-1)
 
     async def _container(self, request: web.Request) -> RemoteTask:
-        state, reference = await self._state(), request.match_info["id"]
+        state = await self._state()
+        reference = request.match_info.get("id") or request.query.get("container", "")
         task = task_targets.by_container(state, reference)
         if task is None:
             raise NotFound(f"No such container: {reference}")
@@ -251,6 +287,26 @@ async def _call(
     """Relay a request whose body and response are small."""
     async with remote.request(operation, dict(request.query), _chunks(data)) as (reply, chunks):
         return reply, await remote.read_body(chunks)
+
+
+async def _stream(
+    request: web.Request, headers: dict[str, str], chunks: AsyncIterator[bytes]
+) -> web.StreamResponse:
+    """Relay a response's body. It has no room for an error, so that cuts the connection."""
+    response = web.StreamResponse(headers=headers)
+    await response.prepare(request)
+    try:
+        async for chunk in chunks:
+            await response.write(chunk)
+    except ClusterError:
+        if request.transport is not None:
+            request.transport.abort()
+    return response
+
+
+def _stream_type(request: web.Request, *, tty: bool) -> str:
+    multiplexed = not tty and (api_version(request) or (1, 42)) >= (1, 42)
+    return f"application/vnd.docker.{'multiplexed' if multiplexed else 'raw'}-stream"
 
 
 def _response(reply: ts.Reply, data: bytes) -> web.Response:

@@ -46,12 +46,16 @@ class RemoteTask:
 
     @asynccontextmanager
     async def request(
-        self, operation: ts.Operation, query: dict[str, str], body: AsyncIterator[bytes]
+        self,
+        operation: ts.Operation,
+        query: dict[str, str],
+        body: AsyncIterator[bytes],
+        kind: str = ts.REQUEST,
     ) -> AsyncIterator[tuple[ts.Reply, AsyncIterator[bytes]]]:
         """Send a request to the node's Engine, and yield the response's head and body."""
         params = ts.RequestParams(target=self.target, operation=operation, query=query)
         async with (
-            self.control.open_stream(self.node, ts.REQUEST, msgspec.to_builtins(params)) as stream,
+            self.control.open_stream(self.node, kind, msgspec.to_builtins(params)) as stream,
             tunnel.running(tunnel.send_chunks(stream, body)),  # the Engine may answer before it has read all
         ):
             yield await self._read_reply(stream), tunnel.receive_chunks(stream)

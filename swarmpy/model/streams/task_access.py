@@ -12,6 +12,8 @@ import msgspec
 
 REQUEST = "task.request"
 """One request to the Engine. The manager sends the request's body, and the agent the response's."""
+READ = "task.read"
+"""Like REQUEST, for responses that a client may follow for long, such as logs. Nodes before 0.3.0 lack it."""
 EXEC = "task.exec"
 """Starts an exec instance and carries its input and output."""
 CONNECT = "task.connect"
@@ -20,6 +22,7 @@ CONNECT = "task.connect"
 Operation = Literal[
     "inspect", "exec.create", "exec.start", "exec.resize", "exec.inspect",
     "archive.stat", "archive.get", "archive.put",
+    "logs", "top", "stats", "changes", "export",
 ]  # fmt: skip
 _EngineId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]*\Z", max_length=64)]
 
@@ -33,7 +36,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RequestParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters of REQUEST. The agent derives the method and the path from `operation`."""
+    """Parameters of REQUEST and READ. The agent derives the method and the path from `operation`."""
 
     target: Target
     operation: Operation
