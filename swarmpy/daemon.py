@@ -103,8 +103,9 @@ class SystemDependencies:
         balancer: str = "auto",
         task_api: ProtocolFactory | None = None,
         devices: DeviceFiles | None = None,
+        socket: Path = Path(SOCKET),
     ) -> None:
-        self.devices = devices
+        self.devices, self._socket = devices, socket
         self._state_dir, self._engine_url = state_dir, engine_url
         self._task_api: ProtocolFactory = task_api or (lambda _access: asyncio.Protocol())
         self.clock = SystemClock()
@@ -139,7 +140,7 @@ class SystemDependencies:
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""
-        return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url))
+        return TmpfsMounts(node_id, self._task_api, engine_path(self._engine_url), self._socket)
 
     def wipe_mounts(self) -> None:
         """Empty the tmpfs under /run."""
@@ -281,7 +282,7 @@ async def serve(
     def task_api(access: str) -> asyncio.BaseProtocol:
         return api.accept(access)
 
-    deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices)
+    deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices, socket)
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
         node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images

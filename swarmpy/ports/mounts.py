@@ -12,6 +12,9 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 class TaskMounts(Protocol):
     """The tmpfs directories of one node's tasks. They survive a daemon restart, but not a reboot."""
 
+    daemon_paths: tuple[str, ...]
+    """The path of the daemon's API socket, as configured and with its links resolved."""
+
     async def restore(self) -> None:
         """Adopt the directories left by a previous daemon and serve their API sockets again, including those
         in running containers. Failures are logged.

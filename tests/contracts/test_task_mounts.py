@@ -12,6 +12,8 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, TaskFile
 from swarmpy.sim.fakes.mounts import SimMounts
 
 FILES = Mounts((TaskFile("/a", b"one", 7, 8, 0o440), TaskFile("/b", b"two")))
+API_SOCKET = Path("/etc/passwd")
+"""Stands in for the daemon's socket, of which only the owner and mode are read."""
 
 
 @pytest.fixture
@@ -25,7 +27,7 @@ def daemon(tmp_path_factory):
                 transport.write(name.encode())
                 transport.close()
 
-        made.append(TmpfsMounts("n", lambda _access: Greeting(), "/dev/null", root))
+        made.append(TmpfsMounts("n", lambda _access: Greeting(), "/dev/null", API_SOCKET, root))
         return made[-1]
 
     yield start
@@ -74,9 +76,10 @@ async def test_files_and_sockets_are_removed_without_the_node_id(daemon):
 
 
 @pytest.mark.root
-async def test_restarts_serve_the_socket_again_without_piling_up_mounts(daemon):
+@pytest.mark.parametrize(("kind", "model"), [("api", "/dev/null"), ("daemon", API_SOCKET)])
+async def test_restarts_serve_the_socket_again_without_piling_up_mounts(daemon, kind, model):
     current = daemon()
-    path = (await current.prepare("t1", Mounts(api="cluster"))).api
+    path = getattr(await current.prepare("t1", Mounts(api="cluster", daemon_targets=("/s",))), kind)
     for name in ("second", "third", "fourth"):
         current.close()
         current = daemon(name)
@@ -84,6 +87,7 @@ async def test_restarts_serve_the_socket_again_without_piling_up_mounts(daemon):
         reader, writer = await asyncio.open_unix_connection(path)
         assert await reader.read() == name.encode()
         writer.close()
+        assert os.stat(path).st_mode & 0o777 == os.stat(model).st_mode & 0o777
         assert Path("/proc/self/mountinfo").read_text().count(f" {path} ") == 2
     await current.retain(set())
     assert path not in Path("/proc/self/mountinfo").read_text()

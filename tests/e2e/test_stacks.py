@@ -228,6 +228,28 @@ def test_task_gets_cluster_api_on_docker_socket_unless_it_opts_out(cluster):
     assert stored["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Source"] == "/var/run/docker.sock"
 
 
+@pytest.mark.full
+@pytest.mark.destructive
+@pytest.mark.usefixtures("patience_with_nodes")
+def test_task_keeps_the_daemons_socket_across_a_restart(cluster):
+    sources = ["/run/swarmpy/swarmpy.sock", "/var/run/swarmpy/swarmpy.sock", "/run/docker.sock"]
+    mounts = [f"--mount=type=bind,src={source},dst=/{index}.sock" for index, source in enumerate(sources)]
+    cluster.create("client", *mounts, "--constraint", "node.hostname==m2", image=SLEEPER)
+    cluster.wait_running("client", 1)
+    [container] = cluster.container_ids("client", "m2")
+    pid = cluster.engine("inspect", "-f", "{{.State.Pid}}", container, node="m2").stdout.strip()
+    sockets = [f"unix:///proc/{pid}/root/{index}.sock" for index in range(len(sources))]
+
+    def is_served(socket):
+        listed = cluster.exec_on("m2", "swarmpy", "-H", socket, "service", "ls", check=False)
+        return "client" in listed.stdout
+
+    assert all(map(is_served, sockets))
+    cluster.kill("m2", "daemon")
+    cluster.start("m2", "daemon")
+    wait_until(lambda: all(map(is_served, sockets)), 30, "the task's sockets are served again")
+
+
 def test_swarm_scoped_network_of_other_driver_exists_on_each_node(cluster):
     cluster.docker("network", "create", "--config-only", "--subnet", "172.29.7.0/24", "lan-config", node="w1")
     cluster.docker(

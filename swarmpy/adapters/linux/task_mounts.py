@@ -1,4 +1,4 @@
-"""ports.TaskMounts on a private tmpfs: ROOT/NODE/TASK/ holds a task's files and its API socket.
+"""ports.TaskMounts on a private tmpfs: ROOT/NODE/TASK/ holds a task's files and its API sockets.
 
 A container that binds a socket file is tied to that file's inode, and a new daemon cannot listen on an old
 inode. So the socket is a shared mount of its own, and the container binds it as a slave. A new daemon mounts
@@ -17,16 +17,17 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from swarmpy.plan.agent.tasks.api_socket import CLUSTER, LISTENER_NAME, READ_ONLY
+from swarmpy.plan.agent.tasks.api_socket import CLUSTER, DAEMON, LISTENER_NAME, READ_ONLY
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, TaskFile
 
 logger = logging.getLogger(__name__)
 
 ROOT = Path("/run/swarmpy-tasks")
-"""Not below /run/swarmpy, which users mount into containers and systemd removes when the unit stops."""
+"""Not below /run/swarmpy, which users mount into containers."""
 
 _NOSUID, _NODEV, _BIND, _PRIVATE, _SHARED = 0x2, 0x4, 0x1000, 0x40000, 0x100000
 _DETACH = 2
+_SOCKET_KINDS = (CLUSTER, READ_ONLY, DAEMON)
 _libc = ctypes.CDLL(None, use_errno=True)
 
 ProtocolFactory = Callable[[str], asyncio.BaseProtocol]
@@ -34,13 +35,23 @@ ProtocolFactory = Callable[[str], asyncio.BaseProtocol]
 
 
 class TmpfsMounts:
-    """Implements ports.TaskMounts. A full-access API socket gets the owner and mode of `engine_socket`."""
+    """Implements ports.TaskMounts. A full-access socket gets the owner and mode of the one it replaces."""
 
-    def __init__(self, node_id: str, accept: ProtocolFactory, engine_socket: str, root: Path = ROOT) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        accept: ProtocolFactory,
+        engine_socket: str,
+        daemon_socket: Path,
+        root: Path = ROOT,
+    ) -> None:
         self._root, self._directory = root, root / node_id
-        self._accept, self._engine_socket = accept, engine_socket
+        self._accept = accept
+        self._replaced = {CLUSTER: Path(engine_socket), DAEMON: daemon_socket}
+        self.daemon_paths: tuple[str, ...] = (str(daemon_socket.absolute()), os.path.realpath(daemon_socket))
         self._tasks: set[str] = set()
-        self._servers: dict[str, asyncio.AbstractServer] = {}
+        self._servers: dict[tuple[str, str], asyncio.AbstractServer] = {}
+        """By task ID and kind of socket."""
         self._copies: list[str] = []
         """The task ID of each open `placeholders` block."""
         self._expired: set[str] = set()
@@ -51,7 +62,7 @@ class TmpfsMounts:
         with suppress(FileNotFoundError):
             self._tasks = {entry.name for entry in self._directory.iterdir()}
         for task_id in sorted(self._tasks):
-            for access in (CLUSTER, READ_ONLY):
+            for access in _SOCKET_KINDS:
                 base, cover = self._socket_paths(task_id, access)
                 if not base.exists():
                     continue
@@ -73,15 +84,21 @@ class TmpfsMounts:
         for path, file in zip(paths, mounts.files, strict=True):
             if not path.exists() or path.stat().st_size == 0:  # an empty file may be a placeholder
                 _write(path, file)
-        if not mounts.api:
-            return MountSources(tuple(map(str, paths)))
-        base, cover = self._socket_paths(task_id, mounts.api)
-        if task_id not in self._servers or cover.exists():  # the container must bind the lowest mount
-            self._remove_sockets(task_id)
-            await self._listen(task_id, mounts.api, base)
+        api = await self._prepare_socket(task_id, mounts.api) if mounts.api else ""
+        daemon = await self._prepare_socket(task_id, DAEMON) if mounts.daemon_targets else ""
+        return MountSources(tuple(map(str, paths)), api, daemon)
+
+    async def _prepare_socket(self, task_id: str, access: str) -> str:
+        base, cover = self._socket_paths(task_id, access)
+        if (
+            task_id,
+            access,
+        ) not in self._servers or cover.exists():  # the container must bind the lowest mount
+            self._remove_sockets(task_id, access)
+            await self._listen(task_id, access, base)
             _mount(str(base), base, "none", _BIND)
             _mount("none", base, "none", _SHARED)
-        return MountSources(tuple(map(str, paths)), str(base))
+        return str(base)
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Unmount and delete the files of all tasks not in `task_ids`."""
@@ -118,7 +135,8 @@ class TmpfsMounts:
         self._tasks.discard(task_id)
         self._expired.discard(task_id)
         try:
-            self._remove_sockets(task_id)
+            for access in _SOCKET_KINDS:
+                self._remove_sockets(task_id, access)
             shutil.rmtree(self._directory / task_id)
             if not self._tasks:
                 self._directory.rmdir()
@@ -142,19 +160,21 @@ class TmpfsMounts:
     async def _listen(self, task_id: str, access: str, path: Path) -> None:
         listener = socket.socket(socket.AF_UNIX)
         try:
-            _bind(listener, path, None if access == READ_ONLY else os.stat(self._engine_socket))
+            _bind(listener, path, None if access == READ_ONLY else self._replaced[access].stat())
             loop = asyncio.get_running_loop()
-            self._servers[task_id] = await loop.create_server(lambda: self._accept(access), sock=listener)
+            level = CLUSTER if access == DAEMON else access
+            self._servers[task_id, access] = await loop.create_server(
+                lambda: self._accept(level), sock=listener
+            )
         except BaseException:
             listener.close()
             raise
 
-    def _remove_sockets(self, task_id: str) -> None:
-        if (server := self._servers.pop(task_id, None)) is not None:
+    def _remove_sockets(self, task_id: str, access: str) -> None:
+        if (server := self._servers.pop((task_id, access), None)) is not None:
             server.close()
-        for access in (CLUSTER, READ_ONLY):
-            for path in self._socket_paths(task_id, access):
-                _remove_socket(path)
+        for path in self._socket_paths(task_id, access):
+            _remove_socket(path)
 
 
 def remove_all_mounts(root: Path = ROOT) -> None:

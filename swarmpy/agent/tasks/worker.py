@@ -400,6 +400,7 @@ class Worker:
                 payloads=self.payloads,
                 devices=self._devices.access,
                 shutting_down=self._shutting_down,
+                daemon_paths=self._mounts.daemon_paths,
             )
             actions = p.plan(self._clock.now(), node_state)
             for action in actions:

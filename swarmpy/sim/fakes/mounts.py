@@ -11,6 +11,8 @@ from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources
 class SimMounts:
     """Simulated task mounts. `tasks` holds the tmpfs content by task ID."""
 
+    daemon_paths: tuple[str, ...] = ("/run/swarmpy/swarmpy.sock",)
+
     def __init__(self) -> None:
         self.tasks: dict[str, Mounts] = {}
 
@@ -21,7 +23,8 @@ class SimMounts:
         """Record the task's mounts and return their source paths."""
         self.tasks[task_id] = mounts
         files = tuple(f"/run/tasks/{task_id}/{number}" for number in range(len(mounts.files)))
-        return MountSources(files, f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else "")
+        api = f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else ""
+        return MountSources(files, api, f"/run/tasks/{task_id}/daemon.sock" if mounts.daemon_targets else "")
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Drop the mounts of tasks not in `task_ids`."""

@@ -55,6 +55,26 @@ def test_error_names_file_and_hides_secrets(given, message):
     assert "hunter2" not in str(raised.value)
 
 
+@pytest.mark.parametrize(
+    ("listening", "source"),
+    [
+        ("/run/swarmpy/swarmpy.sock", "/run/swarmpy/swarmpy.sock"),
+        ("/run/swarmpy/swarmpy.sock", "/var/run/swarmpy//swarmpy.sock"),
+        ("/var/run/s.sock", "/run/s.sock"),
+        ("/srv/api.sock", "/srv/./api.sock"),
+    ],
+)
+@pytest.mark.parametrize("label", ["cluster", "read-only", "engine"])
+def test_the_daemons_socket_is_redirected_whatever_the_label(listening, source, label):
+    sources = [source, "/run/docker.sock", "/run/swarmpy", "/other/swarmpy.sock"]
+    binds = [{"Type": "bind", "Source": one, "Target": f"/{index}"} for index, one in enumerate(sources)]
+    spec = convert_spec(ContainerSpec, {"Mounts": binds, "Labels": {"io.swarmpy.docker-socket": label}})
+    mounts = build_mounts(spec, CONTEXT, {}, [listening])
+    created = with_mounts({"HostConfig": {"Mounts": binds}}, mounts, MountSources(api="/api", daemon="/ours"))
+    docker = sources[1] if label == "engine" else "/api"
+    assert [item["Source"] for item in created["HostConfig"]["Mounts"]] == ["/ours", docker, *sources[2:]]
+
+
 @pytest.mark.parametrize("source", ["/var/run/docker.sock", "/run/docker.sock", "//run/./docker.sock"])
 def test_docker_socket_is_redirected_unless_label_opts_out(source):
     binds = [

@@ -1,4 +1,4 @@
-"""Which API a task gets when it bind-mounts the Docker socket.
+"""Which API a task gets when it bind-mounts the Docker socket or the daemon's own.
 
 The Engine is in no swarm, so tools such as Traefik would find no services on its socket. A container label
 chooses between swarmpy's API (the default), a read-only part of it, and the Engine's own socket.
@@ -7,11 +7,14 @@ chooses between swarmpy's API (the default), a read-only part of it, and the Eng
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Iterable
 
 from swarmpy.model.specs import ContainerSpec, Mount
 
 LABEL = "io.swarmpy.docker-socket"
 CLUSTER, READ_ONLY, ENGINE = ACCESS_MODES = ("cluster", "read-only", "engine")
+DAEMON = "daemon"
+"""Names the socket that replaces the daemon's own in a task. It serves the whole API, whatever the label."""
 SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 LISTENER_NAME = "task-api"
 """The name under which a task's socket is bound, in a directory that is named after the task."""
@@ -24,7 +27,17 @@ def access_mode(container: ContainerSpec) -> str:
 
 def is_docker_socket(mount: Mount) -> bool:
     """Return whether `mount` binds the Engine's socket."""
-    return mount.type == "bind" and posixpath.normpath("/" + mount.source.lstrip("/")) in SOCKET_PATHS
+    return binds_any(mount, SOCKET_PATHS)
+
+
+def binds_any(mount: Mount, paths: Iterable[str]) -> bool:
+    """Return whether `mount` binds one of `paths`, in any spelling."""
+    return mount.type == "bind" and _canonical(mount.source) in map(_canonical, paths)
+
+
+def _canonical(path: str) -> str:
+    path = posixpath.normpath("/" + path.lstrip("/"))
+    return path.removeprefix("/var") if path.startswith("/var/run/") else path
 
 
 def task_of_listener(address: str) -> str:

@@ -104,6 +104,8 @@ class WorkerState(msgspec.Struct, frozen=True):
     """The devices and privileges that this node allows."""
     shutting_down: bool = False
     """Whether the host is shutting down, so that no container may start."""
+    daemon_paths: tuple[str, ...] = ()
+    """The paths of this node's API socket."""
 
 
 # ---- actions; `key` is the task ID, or the container ID if no task is known

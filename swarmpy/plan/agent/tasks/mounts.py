@@ -6,7 +6,7 @@ this appears in the stored spec.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,6 +38,8 @@ class Mounts:
     api: str = ""
     api_targets: tuple[str, ...] = ()
     """The paths in the container whose bind mounts are redirected to that socket."""
+    daemon_targets: tuple[str, ...] = ()
+    """The paths that bind the daemon's own socket. They get one that survives a restart of the daemon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,18 +48,30 @@ class MountSources:
 
     files: tuple[str, ...] = ()
     api: str = ""
+    daemon: str = ""
 
 
 def build_mounts(
-    spec: ContainerSpec, context: template.TemplateContext, payloads: Mapping[str, Payload]
+    spec: ContainerSpec,
+    context: template.TemplateContext,
+    payloads: Mapping[str, Payload],
+    daemon_paths: Sequence[str] = (),
 ) -> Mounts | None:
-    """Return the task's mounts, or None. `payloads` must hold all its files. Raises ValueError."""
+    """Return the task's mounts, or None. Raises ValueError.
+
+    `payloads` must hold all its files. `daemon_paths` are the paths of this node's API socket.
+    """
     spec = template.expand_container(spec, context)
     access = api_socket.access_mode(spec)
     targets = tuple(mount.target for mount in spec.mounts if api_socket.is_docker_socket(mount))
     if access == api_socket.ENGINE:
         targets = ()
-    if not spec.files and not targets:
+    daemon_targets = tuple(
+        mount.target
+        for mount in spec.mounts
+        if api_socket.binds_any(mount, daemon_paths) and mount.target not in targets
+    )
+    if not (spec.files or targets or daemon_targets):
         return None
     files = tuple(
         TaskFile(
@@ -69,17 +83,19 @@ def build_mounts(
         )
         for file in spec.files
     )
-    return Mounts(files, access if targets else "", targets)
+    return Mounts(files, access if targets else "", targets, daemon_targets)
 
 
 def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
-    """Return the create request with the files added and the Docker socket redirected."""
+    """Return the create request with the files added and the API sockets redirected."""
     # With slave propagation, a restarted daemon can mount its new socket into the running container.
-    redirected = {"Source": sources.api, "BindOptions": {"Propagation": "rslave"}}
+    redirected = {
+        target: {"Source": source, "BindOptions": {"Propagation": "rslave"}}
+        for source, targets in ((sources.api, mounts.api_targets), (sources.daemon, mounts.daemon_targets))
+        for target in targets
+    }
     host = config["HostConfig"]
-    existing = [
-        item | redirected if item["Target"] in mounts.api_targets else item for item in host.get("Mounts", ())
-    ]
+    existing = [item | redirected.get(item["Target"], {}) for item in host.get("Mounts", ())]
     files = [
         {"Type": "bind", "Source": source, "Target": one.path, "ReadOnly": True}
         for one, source in zip(mounts.files, sources.files, strict=True)

@@ -319,7 +319,9 @@ def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
 
 def _mounts(node_state: WorkerState, local: LocalTask) -> Mounts | None:
     spec = template_view(local.assigned.template).container
-    return build_mounts(spec, template_context(local.assigned, node_state.node), node_state.payloads)
+    return build_mounts(
+        spec, template_context(local.assigned, node_state.node), node_state.payloads, node_state.daemon_paths
+    )
 
 
 def _is_connected(local: LocalTask, node_state: WorkerState, container: Container) -> bool:
