@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import io
 import signal
@@ -13,6 +14,7 @@ import time
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.cli.commands.service.logs import parse_since
 from swarmpy.cli.commands.service.progress import ServiceProgress
@@ -20,6 +22,10 @@ from swarmpy.cli.format.progress import ProgressWriter, render_bar
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_frames
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import TaskStatus
+from swarmpy.state.changes import Put
+from tests.api.conftest import Rig, rig  # noqa: F401  a fixture
 from tests.cli.conftest import Run, start
 from tests.cli.fake_cluster import NODE_X
 from tests.cli.fake_swarm_daemon import NODE_M, FakeDaemon, Handler
@@ -101,6 +107,21 @@ def test_update_completed_between_polls_is_still_verified(daemon: FakeDaemon) ->
         pass
     assert "overall progress: 1 out of 1 tasks" in stream.getvalue()
     assert stream.getvalue().splitlines()[-1] == "verify: Service a converged"
+
+
+@pytest.mark.parametrize(("condition", "ends"), [("none", True), ("on-failure", True), ("any", False)])
+async def test_wait_ends_when_all_tasks_have_finished_for_good(rig: Rig, condition: str, ends: bool) -> None:  # noqa: F811  the imported fixture
+    template = {"ContainerSpec": {"Image": "x"}, "RestartPolicy": {"Condition": condition}}
+    service = await rig.create(TaskTemplate=template, Mode={"Replicated": {"Replicas": 2}})
+    stream, client = io.StringIO(), Client(f"unix://{rig.socket}")
+    watch = ServiceProgress(service, ProgressWriter(stream, plain=True), lambda: 0)
+    for task in list(rig.control.current.tasks):
+        assert not await asyncio.to_thread(watch.poll, client)
+        rig.control.evolve([Put(replace(task, status=TaskStatus(state=TaskState.COMPLETE)))])
+        rig.control.settle()
+    assert await asyncio.to_thread(watch.poll, client) == ends
+    assert ("overall progress: 2/2 completed" in stream.getvalue()) == ends
+    assert not ends or "Detected task failure" not in stream.getvalue()
 
 
 def test_global_service_ignores_tasks_being_shut_down(daemon: FakeDaemon) -> None:

@@ -26,7 +26,7 @@ def crash(number):
     [
         ({1: UP, 5: UP, 6: UP}, "1/1 running"),
         ({1: UP, 2: crash(1), 7: UP, 11: UP, 12: UP}, "1/1 running"),
-        ({1: {"finished": 1}}, "1/1 running"),
+        ({1: {"finished": 1}}, "1/1 completed"),
         ({1: crash(1), 7: crash(2), 13: crash(3), 30: crash(4), 31: crash(4), 36: crash(5)}, "failed: its tasks keep failing: exit 3"),
         ({1: {"pending": "no suitable node"}, 60: {"pending": "x"}, 61: {"pending": "no room"}}, "failed: no room"),
         ({1: {"update": {"state": "rollback_started", "message": "back"}}, 9: UP | {"update": {"state": "rollback_completed", "message": "back", "error": "no image"}}}, "failed: back; last failure: no image"),
@@ -39,6 +39,29 @@ def test_rollout_finishes_only_at_last_status(timeline, text):
         assert not rollout.done
         rollout.observe(STARTING | status, now)
     assert (rollout.done, rollout.text, rollout.failed) == (True, text, text.startswith("failed"))
+
+
+UPDATING = {"total": 3, "update": {"state": "updating", "message": ""}}
+
+
+@pytest.mark.parametrize(
+    ("status", "text"),
+    [
+        (UPDATING | {"outdated": 3}, "3/3 running, 0 up to date"),
+        (UPDATING | {"outdated": 1, "running": 1}, "2/3 running, 1 up to date"),
+        (UPDATING | {"outdated": 3, "running": 1}, "4/3 running, 1 up to date"),
+        (UPDATING | {"outdated": 0, "running": 3}, "3/3 running"),
+        ({"total": 3, "outdated": 2, "update": {"state": "rollback_started", "message": "back"}}, "2/3 running, 0 up to date, back"),
+        ({"total": 3, "running": 1, "finished": 1}, "1/3 running, 1 completed"),
+        ({"total": 3, "finished": 2}, "0/3 running, 2 completed"),
+        ({"total": 3, "job": True, "running": 2, "completed": 1, "finished": 1}, "1/3 completed"),
+        ({"total": 0, "converged": True}, "0/0 running"),
+    ],
+)  # fmt: skip
+def test_running_counts_exactly_the_tasks_that_run(status, text):
+    rollout = RolloutProgress()
+    rollout.observe(STARTING | status, 1)
+    assert rollout.text == text
 
 
 def test_unchanged_service_skips_monitoring_and_old_rollback():

@@ -15,6 +15,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
+from swarmpy.cli.commands.service.rollout import describe_counts, wait_for_services
 from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.format.progress import (
@@ -74,8 +75,6 @@ def wait_for_service(
     try:
         while not progress.poll(client):
             if skip_hold and progress.held_update:
-                from swarmpy.cli.commands.service.rollout import wait_for_services
-
                 warn(f"Warning: service {reference} has a held update: its tasks run the spec from before it")
                 wait_for_services(client, [progress.held_update], quiet=quiet, skip_holds=True)
                 break
@@ -116,6 +115,7 @@ class ServiceProgress:
         self._slots: dict[Any, int] = {}
         self._initialized = False
         self._done = False
+        self._settled = False
 
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
@@ -176,7 +176,14 @@ class ServiceProgress:
             return self._show_job(client, service, tasks)
         self.converged = self._show_tasks(spec, tasks, nodes)
         if any(task["Status"]["State"] in ("failed", "rejected", "complete") for task in tasks):
-            self._show_failures(client, read_status(client, service["ID"]))
+            status = read_status(client, service["ID"])
+            self._show_failures(client, status)
+            self._settled = _has_settled(status)
+            if self._settled:
+                self.converged = True
+                self._writer.update_line("overall progress", describe_counts(status))
+                if not status["running"]:
+                    return True
         self._verify_stable(monitor)
         return updated and not (was_converged or self.converged)
 
@@ -253,7 +260,7 @@ class ServiceProgress:
             )
         if desired_count > MAX_PROGRESS_BARS:
             self._show_first_error(latest)
-        if not self._done:
+        if not (self._done or self._settled):
             self._show_overall(running, desired_count)
             self._done = running == desired_count
         return running == desired_count
@@ -331,6 +338,16 @@ class ServiceProgress:
             self._writer.print_line("job complete")
             return True
         return False
+
+
+def _has_settled(status: dict[str, Any]) -> bool:
+    """Return whether some tasks have exited with 0 for good, and all others run."""
+    if not status.get("finished") or (status["update"] or {}).get("state") in (
+        "updating",
+        "rollback_started",
+    ):
+        return False
+    return bool(status["running"] + status["finished"] == status["total"])
 
 
 def _is_running(task: Task) -> bool:

@@ -29,6 +29,19 @@ MAX_REDRAWN_LINES = 20
 """Maximum number of lines redrawn in place; more may not fit the terminal."""
 
 
+def describe_counts(status: dict[str, Any]) -> str:
+    """Summarize a service's tasks. "Running" counts those of any spec, and none that has finished."""
+    total, finished, outdated = status["total"], status["finished"], status.get("outdated", 0)
+    if status["job"]:
+        return f"{status['completed']}/{total} completed"
+    if finished and finished == total:
+        return f"{finished}/{total} completed"
+    parts = [f"{status['running'] + outdated}/{total} running"]
+    parts += [f"{status['running']} up to date"] if outdated else []
+    parts += [f"{finished} completed"] if finished else []
+    return ", ".join(parts)
+
+
 @dataclass
 class RolloutProgress:
     """One service's rollout progress. An `unchanged` service that stays up skips the monitor period."""
@@ -55,7 +68,7 @@ class RolloutProgress:
             self.text, self.done = status["schedule"], True
             return
         up = status["completed"] if status["job"] else status["running"] + status["finished"]
-        self.text = f"{up}/{status['total']} {'completed' if status['job'] else 'running'}"
+        self.text = describe_counts(status)
         state = (status["update"] or {}).get("state", "")
         error = status["failures"][-1]["error"] if status["failures"] else ""
         converged = status["converged"] or (
