@@ -21,7 +21,7 @@ from typing import Any
 import uvloop
 
 from swarmpy import __version__, dns_standby
-from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer
+from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer, preferred_name
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
@@ -66,6 +66,7 @@ from swarmpy.pki.keyring import FileKeyring, Keyring
 from swarmpy.ports import (
     Balancer,
     Body,
+    Disk,
     NetworkPorts,
     RaftMember,
     ReplicatedLog,
@@ -87,10 +88,16 @@ NICENESS = -10
 presumed dead, and a stalled agent's load balancers keep sending requests to stopped tasks.
 """
 BALANCERS: dict[str, Callable[[], Balancer]] = {
-    "auto": lambda: FallbackBalancer(MigratingBalancer(NftBalancer(), drain_ipvs), IpvsBalancer()),
     "nftables": lambda: MigratingBalancer(NftBalancer(), drain_ipvs),
     "ipvs": IpvsBalancer,
 }
+
+
+def make_balancer(option: str, disk: Disk) -> Balancer:
+    """Create the load balancer for a value of --balancer. Call it before a new node can join a cluster."""
+    first = preferred_name(disk, in_cluster=disk.exists(record.FILE))
+    names = sorted(BALANCERS, key=lambda name: name != first) if option == "auto" else [option]
+    return FallbackBalancer(disk, *(BALANCERS[name]() for name in names))
 
 
 class SystemDependencies:
@@ -124,7 +131,7 @@ class SystemDependencies:
         self.network = NetworkPorts(
             overlay=overlay,
             sandboxes=MountWatcher(),
-            balancer=BALANCERS[balancer](),
+            balancer=make_balancer(balancer, self.disk),
             mesh=NftMesh(overlay.namespace, engine_started=lambda: self.engine.client.has_answered),
             firewall=NftFirewall(),
             ipsec=KernelIpsec(),
@@ -414,8 +421,9 @@ def parser() -> DockerStyleParser:
         "--engine", default=ENGINE, type=_engine_url, help="Docker Engine address (default %(default)s)"
     )
     options.add_argument(
-        "--balancer", default="auto", choices=tuple(BALANCERS),
-        help="Service load balancer; auto uses nftables and falls back to IPVS (default %(default)s)",
+        "--balancer", default="auto", choices=("auto", *BALANCERS),
+        help="Service load balancer; auto keeps the node's current one, and on a new node uses IPVS if the "
+        "kernel has it (default %(default)s)",
     )  # fmt: skip
     options.add_argument(
         "--metrics-addr", type=_metrics_address, metavar="[IP]:PORT",

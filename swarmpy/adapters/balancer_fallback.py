@@ -1,4 +1,4 @@
-"""Load balancer selection by kernel support, and migration from the previously used balancer."""
+"""Load balancer selection, by earlier choice and kernel support, and migration between balancers."""
 
 from __future__ import annotations
 
@@ -9,20 +9,42 @@ from collections.abc import Collection
 from typing import Protocol
 
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.ports import Balancer, NetworkError, SandboxTable
+from swarmpy.ports import Balancer, Disk, NetworkError, SandboxTable
 
 logger = logging.getLogger(__name__)
+
+CHOICE_FILE = "balancer"
+"""In the state directory: the name of the load balancer that the node last used."""
+
+
+def preferred_name(disk: Disk, *, in_cluster: bool) -> str:
+    """Return the load balancer to try first: IPVS on a new node, and otherwise the one that it has used."""
+    if not in_cluster:
+        return "ipvs"
+    return _read_choice(disk) or "nftables"  # versions before 0.3.0 preferred it and recorded nothing
+
+
+def _read_choice(disk: Disk) -> str:
+    try:
+        return disk.read(CHOICE_FILE).decode(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def _save_choice(disk: Disk, name: str) -> None:
+    if _read_choice(disk) != name:
+        disk.replace(CHOICE_FILE, f"{name}\n".encode())
 
 
 class FallbackBalancer:
     """A ports.Balancer that delegates to the first candidate whose probe succeeds.
 
     The choice is permanent. Until one works, every call probes again, since a kernel module may be installed
-    later.
+    later. `probe`, which an agent calls when it starts, records the choice on `disk`.
     """
 
-    def __init__(self, *candidates: Balancer) -> None:
-        self._candidates = candidates
+    def __init__(self, disk: Disk, *candidates: Balancer) -> None:
+        self._disk, self._candidates = disk, candidates
         self._chosen: Balancer | None = None
         self._lock = asyncio.Lock()
         self.name = candidates[0].name
@@ -35,6 +57,10 @@ class FallbackBalancer:
         except NetworkError as error:
             logger.warning("load balancing unavailable: error=%s", error)
             return False
+        try:
+            await self._disk.run_blocking(lambda: _save_choice(self._disk, self.name))
+        except OSError as error:
+            logger.warning("cannot record the load balancer: error=%s", error)
         return True
 
     async def _choose(self) -> Balancer:

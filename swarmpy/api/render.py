@@ -265,6 +265,7 @@ def _description(item: Node, cluster: Cluster | None) -> Json:
         "Resources": resources,
         "Engine": engine,
         "SwarmpyVersion": description.swarmpy_version,
+        **({"SwarmpyBalancer": description.balancer} if description.balancer else {}),
         **({"SwarmpyDevices": _device_access(description.devices)} if description.devices else {}),
         "TLSInfo": _node_tls_info(item, cluster) if cluster is not None and item.certificate else {},
     }

@@ -165,6 +165,11 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     devices: DeviceAccess | None = None
     """None if the node allows neither devices nor privileged tasks."""
 
+    @property
+    def balancer(self) -> str:
+        """The load balancer in use: ipvs, nftables, or "" if there is none."""
+        return next((name for name in ("ipvs", "nftables") if name in self.features), "")
+
 
 class Subnet(StrictStruct, frozen=True, kw_only=True):
     """A network's subnet and its allocation settings.

@@ -153,6 +153,11 @@ class ClusterMember:
         return self._identity.certificate.not_before, self._identity.certificate.not_after
 
     @property
+    def balancer(self) -> str:
+        """The load balancer in use, or "" if none is."""
+        return self._agent.description.balancer
+
+    @property
     def problem(self) -> str:
         """The error that keeps this node from working, or ""."""
         failure = self._manager.problem if self._manager else None

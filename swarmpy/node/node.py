@@ -127,6 +127,7 @@ class Node:
             managers=member.managers,
             cluster_id=member.record.cluster_id,
             certificate_validity=member.certificate_validity,
+            balancer=member.balancer,
         )
 
     @property

@@ -177,6 +177,8 @@ class NodeView:
     cluster_id: str = ""
     certificate_validity: tuple[int, int] | None = None
     """Start and end of the node certificate's validity, in ns since the epoch."""
+    balancer: str = ""
+    """The load balancer in use, or "" if none is."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -240,6 +240,13 @@ def test_explain_prints_every_verdict(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert '"smallest_change":"activate' in swarmpy("explain", "--json", "web.2").out
 
 
+def test_node_inspect_shows_the_load_balancer(daemon: FakeDaemon, swarmpy: Run) -> None:
+    assert "Load Balancer" not in swarmpy("node", "inspect", "--pretty", "self").out
+    for one in daemon.cluster.nodes.values():
+        one["Description"]["SwarmpyBalancer"] = "ipvs"
+    assert "Load Balancer:\t\tipvs\n" in swarmpy("node", "inspect", "--pretty", "self").out
+
+
 def test_nodes_show_swarmpy_version(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert "VERSION" not in swarmpy("node", "ls").out.replace("ENGINE VERSION", "")
     for one, version in zip(daemon.cluster.nodes.values(), ("0.1.0", "0.2.0", ""), strict=False):

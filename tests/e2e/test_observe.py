@@ -161,3 +161,10 @@ def test_prometheus_scrapes_all_nodes_also_without_quorum(cluster: Cluster, tmp_
             wait_until(lambda: value_of("sum(up)") == ["3"], 30, "the other nodes are still scraped")
         finally:
             server.kill()
+
+
+def test_info_and_node_inspect_show_the_load_balancer(cluster: Cluster) -> None:
+    used = cluster.exec_on("w1", "cat", "/var/lib/swarmpy/balancer").stdout.strip()
+    assert used == ("ipvs" if Path("/proc/net/ip_vs").exists() else "nftables")
+    assert f" Load Balancer: {used}\n" in cluster.swarmpy("info", node="w1").stdout
+    assert f"Load Balancer:\t\t{used}\n" in cluster.swarmpy("node", "inspect", "--pretty", "w1").stdout

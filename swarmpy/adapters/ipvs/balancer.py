@@ -41,7 +41,7 @@ class IpvsBalancer:
         try:
             await asyncio.to_thread(run_in_new_netns, self._probe)
         except NetworkError as error:
-            logger.warning("IPVS load balancing unavailable: error=%s", error)
+            logger.info("IPVS load balancing unavailable: error=%s", error)
             return False
         return True
 

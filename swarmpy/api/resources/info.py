@@ -71,6 +71,7 @@ class InfoApi:
             "NodeID": view.node_id,
             "NodeAddr": view.address,
             "SwarmpyVersion": __version__,
+            **({"SwarmpyBalancer": view.balancer} if view.balancer else {}),
             "LocalNodeState": view.state,
             "ControlAvailable": view.is_manager and self._context.local.control is not None,
             "Error": view.error,

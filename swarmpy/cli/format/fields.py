@@ -40,10 +40,10 @@ _OPTIONAL_FIELDS: dict[str | None, frozenset[str]] = {
         "Endpoint": "Ports Spec VirtualIPs",
         "EndpointSpec": "Mode Ports",
         "Ports": "HostIP Name Protocol PublishMode PublishedPort Source TargetPort",
-        "Description": "CSIInfo Engine Hostname Platform Resources SwarmpyDevices TLSInfo",
+        "Description": "CSIInfo Engine Hostname Platform Resources SwarmpyBalancer SwarmpyDevices TLSInfo",
         "Status": "Addr Message State",
         "ManagerStatus": "Addr Leader Reachability",
-        "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers Warnings",
+        "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers SwarmpyBalancer Warnings",
     }.items()
 }
 """Optional fields by parent key; "" is the root. Objects not listed, such as labels, may lack any key."""

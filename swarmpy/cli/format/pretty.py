@@ -318,6 +318,8 @@ def _description_lines(description: dict[str, Any]) -> Lines:
     lines.append(f"Engine Version:\t\t{engine.get('EngineVersion', '')}")
     if description.get("SwarmpyVersion"):
         lines.append(f"Swarmpy Version:\t{description['SwarmpyVersion']}")
+    if description.get("SwarmpyBalancer"):
+        lines.append(f"Load Balancer:\t\t{description['SwarmpyBalancer']}")
     if access := description.get("SwarmpyDevices"):
         lines += [
             "Devices:",

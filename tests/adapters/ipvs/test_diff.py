@@ -17,13 +17,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer
+from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.ipvs import IpvsBalancer, diff, drain_ipvs, kernel
 from swarmpy.adapters.ipvs.diff import MARK, NO_BACKENDS, Command, CommandType, RealServer, Service
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import routes
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
-from swarmpy.daemon import BALANCERS, parser
+from swarmpy.daemon import BALANCERS, make_balancer, parser
+from swarmpy.node import record
 from swarmpy.ports import NetworkError, Return, SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, call, udp_socket, without_syn_retransmits
 
@@ -277,8 +279,8 @@ class Candidate(NftBalancer):
         return self.answers.pop(0)
 
 
-async def test_first_working_balancer_is_kept(lab: Lab) -> None:
-    chosen = FallbackBalancer(Candidate("nftables", False), Candidate("ipvs", True))
+async def test_first_working_balancer_is_kept(lab: Lab, tmp_path: Path) -> None:
+    chosen = FallbackBalancer(FileDisk(tmp_path), Candidate("nftables", False), Candidate("ipvs", True))
     assert all(await asyncio.gather(chosen.probe(), chosen.probe()))
     assert chosen.name == "ipvs"
     await chosen.apply(lab.client, table("10.50.0.11"), None)
@@ -287,8 +289,12 @@ async def test_first_working_balancer_is_kept(lab: Lab) -> None:
     assert await chosen.observe(lab.client) == ""
 
 
-async def test_no_working_balancer_is_reported_and_retried(caplog: pytest.LogCaptureFixture) -> None:
-    chosen = FallbackBalancer(Candidate("nftables", False, False, True), Candidate("ipvs", False, False))
+async def test_no_working_balancer_is_reported_and_retried(
+    caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    chosen = FallbackBalancer(
+        FileDisk(tmp_path), Candidate("nftables", False, False, True), Candidate("ipvs", False, False)
+    )
     assert not await chosen.probe()
     assert "(tried nftables, ipvs); see the node's log" in caplog.text
     with pytest.raises(NetworkError, match="no load balancer works"):
@@ -297,13 +303,30 @@ async def test_no_working_balancer_is_reported_and_retried(caplog: pytest.LogCap
     assert chosen.name == "nftables"
 
 
-def test_balancer_option() -> None:
+@pytest.mark.parametrize(
+    ("joined_earlier", "starts"),
+    [
+        (False, [("auto", True, "ipvs"), ("auto", True, "ipvs")]),
+        (False, [("auto", False, "nftables"), ("auto", True, "nftables")]),
+        (True, [("auto", True, "nftables"), ("auto", True, "nftables")]),
+        (True, [("ipvs", True, "ipvs"), ("auto", True, "ipvs"), ("auto", False, "nftables")]),
+        (False, [("auto", True, "ipvs"), ("nftables", True, "nftables"), ("auto", True, "nftables")]),
+    ],
+    ids=["new", "new without IPVS", "upgraded", "switched to IPVS", "switched to nftables"],
+)
+async def test_a_new_node_takes_ipvs_and_a_member_keeps_its_balancer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, joined_earlier: bool, starts: list[tuple[str, bool, str]]
+) -> None:
+    """Each start is the daemon's option, whether the kernel has IPVS, and the expected choice."""
     assert parser().parse_args([]).balancer == "auto"
-    assert [BALANCERS[name]().name for name in ("auto", "nftables", "ipvs")] == [
-        "nftables",
-        "nftables",
-        "ipvs",
-    ]
+    if joined_earlier:
+        (tmp_path / record.FILE).touch()
+    for option, has_ipvs, expected in starts:
+        monkeypatch.setitem(BALANCERS, "ipvs", lambda works=has_ipvs: Candidate("ipvs", works))
+        balancer = make_balancer(option, FileDisk(tmp_path))
+        (tmp_path / record.FILE).touch()  # a node joins before its agent starts
+        assert await balancer.probe()
+        assert balancer.name == expected
 
 
 async def test_migration_retries_until_drained_and_after_errors(

@@ -39,6 +39,8 @@ def _swarm_lines(swarm: dict[str, Any]) -> list[str]:
         lines += _manager_lines(swarm)
     lines.append(f" Node Address: {swarm.get('NodeAddr', '')}")
     lines.append(f" Swarmpy Version: {swarm.get('SwarmpyVersion', '')}")
+    if swarm.get("SwarmpyBalancer"):
+        lines.append(f" Load Balancer: {swarm['SwarmpyBalancer']}")
     remote = sorted(str(item.get("Addr", "")) for item in swarm.get("RemoteManagers") or [])
     if remote:
         lines += [" Manager Addresses:", *(f"  {address}" for address in remote)]
