@@ -42,7 +42,7 @@ lint: setup
 	@$(BIN)/lint-imports
 
 test-quick: lint
-	@$(PYTEST) $(PARALLEL) -m "not (root or lab or debian13 or uml or slow or full or shellcheck or browser or prometheus or ssh)"
+	@$(PYTEST) $(PARALLEL) -m "not (root or lab or debian13 or uml or qemu or slow or full or shellcheck or browser or prometheus or ssh)"
 
 test test-full: EXTRAS = test
 test: setup

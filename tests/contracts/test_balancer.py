@@ -45,7 +45,11 @@ VIP, VIP6 = "10.50.0.2", "fd50::2"
 BACKENDS = ("10.50.0.11", "10.50.0.12", "10.50.0.13")
 BACKENDS6 = ("fd50::11", "fd50::12", "fd50::13")
 CLIENT, CLIENT6 = "10.50.0.21", "fd50::21"
-FACTORIES: dict[str, Callable[[], Balancer]] = {"nftables": NftBalancer, "ipvs": IpvsBalancer}
+FACTORIES: dict[str, Callable[[], Balancer]] = {
+    "nftables": NftBalancer,
+    "ipvs": IpvsBalancer,
+    "ipvs-nftables": lambda: IpvsBalancer((NftMarker,)),
+}
 REAL = [os.environ.get("SWARMPY_BALANCER", "nftables")]
 """The balancer to test. tests/uml runs the suite again on a kernel with IPVS."""
 
@@ -189,7 +193,7 @@ async def test_half_closed_connection_is_kept(balancer: Balancer, lab: Lab, path
         half_close(first, second)
         [flow] = flows(client, f"sport={port} dport=81 ")
         assert (flow[5], int(flow[4]) > 1800) == ("CLOSE_WAIT", True), flow
-        # iptables cannot hide the client's FIN from IPVS. tests/qemu has a kernel with IPVS and nftables.
+        # iptables cannot hide the client's FIN from IPVS. tests/qemu/test_ipvs.py has IPVS and nftables.
         if balancer.name == "ipvs" and (closer == "server" or isinstance(balancer._marker(), NftMarker)):
             assert int(ipvs_connection(client, port)[8]) > 1800
         second.shutdown(socket.SHUT_WR)

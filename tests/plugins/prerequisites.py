@@ -85,6 +85,11 @@ def _postgres() -> str:
     return "" if postgres.installation() else "needs postgresql (`make test` installs that when run as root)"
 
 
+def _qemu() -> str:
+    # It needs what User-mode Linux does: Debian's packages for x86-64, busybox and kmod.
+    return _uml() or _root() or missing_programs(**{"qemu-system-x86_64": "qemu-system-x86"})
+
+
 def _traefik() -> str:
     return (
         ""
@@ -102,6 +107,7 @@ def _debian13() -> str:
 CHECKS: dict[str, Callable[[], str]] = {
     "lab": _lab,
     "uml": _uml,
+    "qemu": _qemu,
     "root": _root,
     "docker_cli": _docker_cli,
     "debian13": _debian13,

@@ -35,11 +35,15 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> FileSch
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
-    """User-mode Linux takes longest, so it starts first. Real Engines come last, destructive cases at the end."""
+    """Tests that boot a kernel take longest, so they start first. Real Engines come last, destructive cases at the end."""
     yield  # pytest-randomly shuffles here
-    items.sort(key=lambda item: (not _has(item, "uml"), _has(item, "lab"), _has(item, "destructive")))
+    items.sort(key=lambda item: (not _boots(item), _has(item, "lab"), _has(item, "destructive")))
     for item in items:
         _scale_timeout(item)
+
+
+def _boots(item: pytest.Item) -> bool:
+    return _has(item, "uml") or _has(item, "qemu")
 
 
 def _has(item: pytest.Item, marker: str) -> bool:

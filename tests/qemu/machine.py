@@ -23,14 +23,14 @@ from tests.qemu.image import Image
 PROJECT_DIR = "/srv/swarmpy"
 """The project's path in the VM."""
 PYTHON = "/opt/venv/bin/python"
-_EMULATOR = "qemu-system-x86_64"
-_NEEDED = (_EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
-_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+EMULATOR = "qemu-system-x86_64"
+_NEEDED = (EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT_SECONDS = 300.0
-_KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off apparmor=0"
 # Under emulation, reading any clock but the TSC stops all CPUs, and RCU grace periods take seconds.
 # Translated code is reused only at the same address.
-_KERNEL_ARGUMENTS += " tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
+KERNEL_TUNING = "mitigations=off apparmor=0 tsc=reliable clocksource=tsc rcupdate.rcu_expedited=1 norandmaps"
+_KERNEL_ARGUMENTS = f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 {KERNEL_TUNING}"
 
 
 _WRAPPER = ("nice", "-n", "10", "setpriv", "--pdeathsig", "KILL")
@@ -39,7 +39,7 @@ _WRAPPER = ("nice", "-n", "10", "setpriv", "--pdeathsig", "KILL")
 
 def missing() -> list[str]:
     """Return the required programs that are not installed."""
-    return [program for program in _NEEDED if shutil.which(program, path=_PATH) is None]
+    return [program for program in _NEEDED if shutil.which(program, path=PATH) is None]
 
 
 class Machine:
@@ -141,7 +141,7 @@ def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterato
             process = subprocess.Popen(
                 [*_WRAPPER, *_command(image, console, port, processors, memory)],
                 stdin=subprocess.DEVNULL, stdout=words, stderr=words, start_new_session=True,
-                env={"PATH": _PATH, "TMPDIR": place},
+                env={"PATH": PATH, "TMPDIR": place},
             )  # fmt: skip
             machine = Machine(process, port, image.key, console)
             console.touch()
@@ -158,7 +158,7 @@ def running(image: Image, *, processors: int = 2, memory: int = 3072) -> Iterato
 
 def _command(image: Image, console: Path, port: int, processors: int, memory: int) -> Sequence[str]:
     return [
-        _EMULATOR, "-accel", "tcg,thread=multi", "-cpu", "max,la57=off", "-smp", str(processors), "-m", str(memory),
+        EMULATOR, "-accel", "tcg,thread=multi", "-cpu", "max,la57=off", "-smp", str(processors), "-m", str(memory),
         "-nodefaults", "-display", "none",
         "-kernel", str(image.kernel), "-initrd", str(image.initrd), "-append", _KERNEL_ARGUMENTS,
         "-drive", f"file={image.disk},if=virtio,format=raw,snapshot=on,cache=unsafe",

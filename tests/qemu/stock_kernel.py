@@ -1,0 +1,114 @@
+"""Runs a command on Debian's own kernel in QEMU, with the host's file system as the read-only root.
+
+It is for what User-mode Linux cannot do, such as nftables rules for IP. Unlike `python -m tests.qemu`, it builds
+no disk: it only unpacks the kernel's package into ~/.cache/swarmpy-kernel.
+"""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from tests import debian
+from tests.qemu.errors import MachineError
+from tests.qemu.image import ROOT, SUITE
+from tests.qemu.machine import EMULATOR, KERNEL_TUNING, PATH
+
+CACHE = Path.home() / ".cache" / "swarmpy-kernel"
+_BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
+_INIT = """#!/busybox sh
+for module in {modules}; do /busybox insmod /$module; done
+/busybox mkdir /host
+/busybox mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 host /host
+/busybox mount -t proc proc /host/proc
+/busybox mount -t sysfs sysfs /host/sys
+/busybox mount -t devtmpfs dev /host/dev
+/busybox mount -t tmpfs -o mode=755 run /host/run
+/busybox cp /busybox /modprobe /work /host/run
+echo /run/modprobe >/host/proc/sys/kernel/modprobe
+exec /busybox switch_root /host /run/busybox sh /run/work
+"""
+_WORK = """export PATH={path}
+ip link set lo up
+/run/modprobe --all {modules} && cd {root} && env {settings} {command}
+echo "exit status $?"
+/run/busybox poweroff -f
+"""
+
+
+def run(
+    command: Sequence[str], environment: Mapping[str, str], *, modules: Sequence[str], deadline: float
+) -> str:
+    """Load kernel modules, run the command in the project directory and return its output.
+
+    Raises MachineError unless it succeeds, or DownloadError.
+    """
+    unpacked = _unpack()
+    [kernel] = unpacked.glob("boot/vmlinuz-*")
+    settings = {"HOME": "/run", "TMPDIR": "/run", "PYTHONDONTWRITEBYTECODE": "1", **environment}
+    work = _WORK.format(
+        path=PATH, root=shlex.quote(str(ROOT)), command=shlex.join(command), modules=shlex.join(modules),
+        settings=shlex.join(f"{name}={value}" for name, value in settings.items()),
+    )  # fmt: skip
+    with tempfile.TemporaryDirectory(prefix="swarmpy-qemu-") as place:
+        initrd = _initrd(Path(place), unpacked, work)
+        line = [
+            EMULATOR, "-accel", "tcg", "-cpu", "max,la57=off", "-m", "1024", "-nodefaults", "-display", "none",
+            "-no-reboot", "-serial", "stdio", "-kernel", kernel, "-initrd", initrd, "-device", "virtio-rng-pci",
+            "-append", f"console=ttyS0 quiet panic=-1 {KERNEL_TUNING}",
+            "-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap",
+        ]  # fmt: skip
+        try:
+            done = subprocess.run(
+                line, stdin=subprocess.DEVNULL, capture_output=True, timeout=deadline, check=False
+            )
+        except subprocess.TimeoutExpired as error:
+            so_far = (error.stdout or b"").decode(errors="replace")
+            raise MachineError(f"the VM did not end within {deadline:.0f} s; so far:\n{so_far}") from None
+    output = (done.stdout + done.stderr).decode(errors="replace")
+    if "exit status 0" not in output.splitlines():
+        raise MachineError(f"the command in the VM failed:\n{output}")
+    return output
+
+
+def _unpack() -> Path:
+    """Return the directory with the kernel and its indexed modules."""
+    directory = CACHE / SUITE
+    if not directory.is_dir():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=CACHE) as place, debian.suite(SUITE) as suite:
+            root, package = Path(place, "root"), suite.dependency("linux-image-amd64")
+            subprocess.run(["dpkg-deb", "--extract", suite.download(package, Path(place)), root], check=True)
+            [modules] = root.glob("lib/modules/*")
+            for unused in (*modules.glob("kernel/drivers/*"), modules / "kernel/sound"):
+                if unused.name not in ("net", "virtio"):
+                    shutil.rmtree(unused)
+            subprocess.run(["depmod", "--basedir", root, modules.name], check=True)
+            root.rename(directory)
+    return directory
+
+
+def _initrd(place: Path, unpacked: Path, work: str) -> Path:
+    """Pack busybox, the modules that mount the host's file system, and the scripts."""
+    [release] = unpacked.glob("lib/modules/*")
+    modprobe = [str(shutil.which("modprobe", path=PATH)), "--dirname", str(unpacked)]
+    query = [*modprobe, "--set-version", release.name, "--show-depends", "--all", *_BOOT_MODULES]
+    listed = subprocess.check_output(query, text=True).splitlines()
+    modules = list(dict.fromkeys(Path(line.split()[1]) for line in listed if line.startswith("insmod ")))
+    tree = place / "tree"
+    tree.mkdir()
+    for source in (*modules, Path(str(shutil.which("busybox", path=PATH)))):
+        shutil.copy(source, tree)
+    for name, text in (
+        ("init", _INIT.format(modules=" ".join(module.name for module in modules))),
+        ("modprobe", f'#!/bin/sh\nexec {shlex.join(modprobe)} "$@"\n'),
+        ("work", work),
+    ):
+        (tree / name).write_text(text)
+        (tree / name).chmod(0o755)
+    subprocess.run(["sh", "-c", "ls | ./busybox cpio -o -H newc >../initrd"], cwd=tree, check=True)
+    return place / "initrd"

@@ -1,0 +1,33 @@
+"""IPVS as nodes use it: with nftables, which marks its packets and keeps its half-closed connections alive.
+
+User-mode Linux has no nftables for IP, so tests/uml covers IPVS only with iptables.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+
+import pytest
+
+from tests.qemu import stock_kernel
+
+pytestmark = [pytest.mark.qemu, pytest.mark.timeout(960)]
+
+
+def test_half_closed_connections_are_kept() -> None:
+    case = "tests/contracts/test_balancer.py::test_half_closed_connection_is_kept"
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "--tb=short",
+        "--color=no",
+        "--assert=plain",
+        "--noconftest",
+    ]
+    command += ["-p", "no:cacheprovider", "-p", "asyncio", "-p", "timeout", "-o", "timeout=600", case]
+    environment = {"SWARMPY_BALANCER": "ipvs-nftables", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    output = stock_kernel.run(command, environment, modules=("ip_tables", "ip6_tables"), deadline=840)
+    assert re.search(r"^6 passed", output, re.MULTILINE), output
