@@ -206,8 +206,7 @@ class Agent:
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
-        self.description = NodeDescription()
-        self._described, self._session_started = asyncio.Event(), False
+        self.description, self._described, self._session_started = NodeDescription(), asyncio.Event(), False
         self._mounts, self._stall_reason, self._devices = mounts, "", DeviceGrants(devices)
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
@@ -216,6 +215,7 @@ class Agent:
         self._session = Session(
             node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
             state.statuses, local_manager=local_manager, lost_peers=self._lost_peers, instance=clock.now(),
+            running_tasks=state.running_tasks,
         )  # fmt: skip
         self._host = HostMonitor(sockets, engine, self._vxlan_ports, self._on_host_usage)
         self._network = _NodeNetwork(

@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from swarmpy.agent.observed import Sandbox
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.messages import RunningTask
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
 
@@ -45,4 +48,13 @@ class LocalState:
             (key, local.status)
             for key, local in sorted(self.tasks.items())
             if local.status.state >= TaskState.ACCEPTED and not local.unassigned
+        ]
+
+    def running_tasks(self) -> list[RunningTask]:
+        """Return the tasks that are serving and are meant to, without their registry credentials."""
+        return [
+            RunningTask(task=replace(local.assigned, auth=""), status=local.status)
+            for _, local in sorted(self.tasks.items())
+            if local.status.state is local.assigned.desired is TaskState.RUNNING
+            and not (local.unassigned or local.stop_reason)
         ]

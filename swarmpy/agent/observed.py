@@ -33,6 +33,7 @@ def to_container(container: ObservedContainer) -> Container:
         health_log=container.health_log if container.health == "unhealthy" else "",
         started_at=container.started_at,
         ports=container.ports,
+        image_volumes=container.image_volumes,
         networks=tuple(name for name, _ in container.networks),
     )
 

@@ -71,7 +71,8 @@ class Session:
     `on_message` receives the leader's messages. `all_statuses` is called when a session begins.
     `local_manager` returns the address of this node's own manager, or "" to use the advertised one.
     `lost_peers` returns the addresses of unreachable overlay peers, sent with each heartbeat.
-    `instance` identifies this run of the agent; see `messages.Claim`.
+    `instance` identifies this run of the agent; see `messages.Claim`. `running_tasks` answers a leader
+    that was restored from a backup.
     """
 
     def __init__(  # noqa: PLR0913  ports and callbacks
@@ -88,8 +89,9 @@ class Session:
         local_manager: Callable[[], str] = str,
         lost_peers: Callable[[], tuple[str, ...]] = tuple,
         instance: int = 0,
+        running_tasks: Callable[[], list[m.RunningTask]] = list,
     ) -> None:
-        self._instance = instance
+        self._instance, self._running_tasks = instance, running_tasks
         self._local_manager, self._lost_peers = local_manager, lost_peers
         self._node_id, self._transport, self._entropy, self._address = node_id, transport, entropy, address
         self._describe, self._on_message, self._all_statuses = describe, on_message, all_statuses
@@ -231,6 +233,9 @@ class Session:
                 self._last_received = loop.time()
                 if isinstance(message, m.Ping):
                     await channel.send(m.to_body(m.Pong(number=message.number)))
+                elif isinstance(message, m.TasksRequest):
+                    for answer in (*self._running_tasks(), m.RunningTask()):
+                        await channel.send(m.to_body(answer))
                 elif message is not None and not self._handle(message):
                     return self.connected
         except RemoteError:

@@ -13,13 +13,14 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
 from swarmpy.manager.store import Store
+from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, NotFound, PermissionDenied, Unavailable
-from swarmpy.model.lifecycle import Role
+from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan import images
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan import features, images
 from swarmpy.ports import Body, ControlPlane, Peer
 from swarmpy.ports.images import BlobStore
 from swarmpy.state.snapshot import ClusterState
@@ -39,7 +40,7 @@ class ImageReplica:
 
     def __init__(self, node_id: str, store: BlobStore, control: ControlPlane) -> None:
         self._node_id, self._store, self._control = node_id, store, control
-        self._changed = asyncio.Event()
+        self._changed, self._incomplete = asyncio.Event(), False
         self._unwatch: Callable[[], None] = lambda: None
         self._repairs: asyncio.Task[None] | None = None
         self._transfers: dict[asyncio.Task[None], str] = {}
@@ -63,8 +64,10 @@ class ImageReplica:
         self._repairs = None
 
     def _on_state_change(self, before: ClusterState, after: ClusterState) -> None:
-        """Check the store when images are pushed or pruned."""
-        if before.images is not after.images and (before.images.rows or after.images.rows):
+        """Check the store after a push or a prune, and when a node connects that may have a lost image."""
+        changed = before.images is not after.images and (before.images.rows or after.images.rows)
+        searching = self._incomplete and before.nodes is not after.nodes
+        if changed or (searching and _ready_nodes(after) - _ready_nodes(before)):
             self._wake()
 
     # ------------------------------------------------------------ serving
@@ -134,24 +137,57 @@ class ImageReplica:
         state = await self._control.read_state()
         if generation == self._store.generation:  # otherwise a push may have ended after the read
             await self._store.sweep(images.blob_sizes(state.images))
-        lost = [
-            image for image in state.images if not self._has(image) and not await self._copy(state, image)
-        ]
+        needed = images.uses(state)
+        missing = [image for image in state.images if not self._has(image)]
+        self._incomplete = bool(missing)
+        missing.sort(key=lambda image: image.id not in needed)
+        lost = [image for image in missing if not await self._copy(state, image)]
         if lost:
             names = ", ".join(f"{image.name} ({image.id[:12]})" for image in lost)
             raise Unavailable(f"cannot copy {names} from any node: push again, or prune")
         return bool(state.images.rows)
 
     async def _copy(self, state: ClusterState, image: Image) -> bool:
-        """Copy an image from another manager, or else from a former one. Return whether that worked."""
-        others = (node for node in state.nodes if node.id != self._node_id and is_reachable(node))
-        for node in sorted(others, key=lambda node: node.role is not Role.MANAGER):
+        """Copy an image from another manager, a former one, or else an Engine. Return whether that worked."""
+        nodes = sorted(map(state.nodes.__getitem__, sorted(_ready_nodes(state))), key=_is_worker)
+        exporters = [
+            node for node in nodes if features.node_level(node.description) >= features.EXPORTS.level
+        ]
+        sources = [(node, self._copy_from_store) for node in nodes if node.id != self._node_id]
+        for node, copy in (*sources, *((node, self._copy_from_engine) for node in exporters)):
             try:
-                async with self._control.open_stream(node, transfer.SERVE, {}) as stream:
-                    await transfer.copy_missing(stream, self._store, image)
+                await copy(node, image)
             except ClusterError as error:
                 logger.debug("image not copied: image=%s node=%s reason=%s", image.id, node.hostname, error)
             else:
                 logger.info("image copied: image=%s node=%s", image.id, node.hostname)
                 return True
         return False
+
+    async def _copy_from_store(self, node: Node, image: Image) -> None:
+        async with self._control.open_stream(node, transfer.SERVE, {}) as stream:
+            await transfer.copy_missing(stream, self._store, image)
+
+    async def _copy_from_engine(self, node: Node, image: Image) -> None:
+        """Copy an image that is in no store, as after a restore. The node is not trusted: each blob
+        must have a digest from the cluster state or from the image's configuration.
+        """
+        params = {"id": image.id, "keep": not _is_worker(node)}
+        async with self._control.open_stream(node, transfer.EXPORT, params) as stream:
+            exported = await transfer.receive_export(stream, image)
+            if exported.layers != image.layers:  # pushed compressed, but this Engine keeps no such blobs
+                await transfer.copy_missing(stream, self._store, replace(image, layers=()))
+                config = b"".join([data async for data in transfer.read_blob(self._store, image.config)])
+                if not images.has_plain_layers(exported, config):
+                    raise Unavailable("it offered other layers")
+            await transfer.copy_missing(stream, self._store, exported)
+            if exported.layers != image.layers:
+                await self._control.submit(RecordImage(image=exported, name=""))
+
+
+def _is_worker(node: Node) -> bool:
+    return node.role is not Role.MANAGER
+
+
+def _ready_nodes(state: ClusterState) -> set[str]:
+    return {node.id for node in state.nodes.rows.values() if node.status.state is NodeState.READY}

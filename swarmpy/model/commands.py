@@ -19,6 +19,7 @@ from swarmpy.model.objects import (
     NodeDescription,
     RebalanceStatus,
     RootRotation,
+    Task,
     TaskStatus,
 )
 
@@ -276,6 +277,13 @@ class ReportTasks(Command, frozen=True, kw_only=True, tag="report-tasks"):
     statuses: tuple[tuple[str, TaskStatus], ...]
 
 
+class AdoptTask(Command, frozen=True, kw_only=True, tag="adopt-task"):
+    """Report a task that a node runs but the restored cluster does not know. None ends the node's report."""
+
+    node: str
+    task: Task | None = None
+
+
 class LeaveCluster(Command, frozen=True, kw_only=True, tag="leave"):
     """Mark a node down immediately because it left the cluster."""
 
@@ -333,7 +341,9 @@ class ForgetVolume(Command, frozen=True, kw_only=True, tag="forget-volume"):
 
 
 class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
-    """Record an image that the managers have stored, and make `name` refer to it."""
+    """Record an image that the managers have stored, and make `name` refer to it. Without a name, only the
+    layers of a known image are replaced.
+    """
 
     image: Image
     name: str
@@ -365,6 +375,7 @@ NodeCommand = (
     | SetRole
     | ObserveNode
     | ObserveHostAlive
+    | AdoptTask
     | LeaveCluster
     | DaemonStopping
 )

@@ -132,6 +132,13 @@ class DescriptionUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="describe
     description: NodeDescription
 
 
+class RunningTask(msgspec.Struct, frozen=True, kw_only=True, tag="running-task"):
+    """Answers a `TasksRequest` with one task. A message without a task ends the answer."""
+
+    task: AssignedTask | None = None
+    status: TaskStatus = TaskStatus()
+
+
 # ---- leader to agent
 
 
@@ -204,6 +211,8 @@ class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     full: bool
     deltas: tuple[TableDelta, ...]
     removed: tuple[str, ...] = ()
+    awaited: tuple[str, ...] = ()
+    """IDs of the nodes whose endpoints the leader knows only from a restored backup."""
 
 
 class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
@@ -258,6 +267,10 @@ class Ping(msgspec.Struct, frozen=True, kw_only=True, tag="ping"):
     number: int
 
 
+class TasksRequest(msgspec.Struct, frozen=True, kw_only=True, tag="tasks-wanted"):
+    """Asks for the tasks that the node is running. Sent before `Welcome`, once after a restore."""
+
+
 class StreamRequest(msgspec.Struct, frozen=True, kw_only=True, tag="stream"):
     """Requests a stream of `kind`, to be opened to the manager at `address` as a `stream.attach` channel."""
 
@@ -275,7 +288,7 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     removed: bool = False
 
 
-AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong
+AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong | RunningTask
 LeaderMessage = (
     Welcome
     | Assignments
@@ -287,6 +300,7 @@ LeaderMessage = (
     | LogsUnsubscribe
     | DiagnoseRequest
     | Ping
+    | TasksRequest
     | StreamRequest
     | Goodbye
 )

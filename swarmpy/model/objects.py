@@ -164,6 +164,10 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The ports, addresses and routes that the host uses apart from swarmpy; None if not reported."""
     devices: DeviceAccess | None = None
     """None if the node allows neither devices nor privileged tasks."""
+    unconfirmed: bool = False
+    """Whether the node has not reported its tasks since the cluster was restored. Only the leader sets it. It
+    is part of the description so that older managers can read the node.
+    """
 
     @property
     def balancer(self) -> str:
@@ -350,6 +354,10 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
 
 RUN_ACTIVE, RUN_ENDED = "active", "ended"
 """Values of `Task.run_state`."""
+ADOPTED_LABEL = "io.swarmpy.adopted"
+"""Task label: the task was started after the backup that the cluster was restored from."""
+ADOPTED, KEPT, RELEASED = "current", "kept", "released"
+"""Its values: the task matches its service, is to be replaced but still serves, or may stop."""
 
 
 class RebalanceMove(StrictStruct, frozen=True, kw_only=True):
@@ -462,7 +470,7 @@ class PortStatus(msgspec.Struct, frozen=True):
     published: int
 
 
-class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task's last observed status. `at` is when the state was reached; `err` is shown to the user."""
 
     state: TaskState = TaskState.NEW
@@ -473,6 +481,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     pid: int = 0
     exit_code: int = 0
     ports: tuple[PortStatus, ...] = ()
+    image_volumes: tuple[str, ...] = ()
+    """Paths of the running container's volumes that only its image declares."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):
@@ -524,6 +534,11 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
         The slots of a replicated job begin at 0, as in Swarm.
         """
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
+
+    @property
+    def kept(self) -> bool:
+        """Whether it goes on serving, whatever its desired state, until its replacement can run."""
+        return self.labels.get(ADOPTED_LABEL) == KEPT and self.status.state is TaskState.RUNNING
 
     @property
     def view(self) -> TaskTemplate:

@@ -31,6 +31,7 @@ ROUTINE_COMMANDS = (
     c.ReportTasks,
     c.ObserveNode,
     c.ObserveHostAlive,
+    c.AdoptTask,
     c.DaemonStopping,
     c.RenewCertificate,
     c.ConfirmRotation,

@@ -54,6 +54,8 @@ SCHEDULES = Feature("scheduled jobs", 1)
 DEVICES = Feature("devices and privileged tasks", 1)
 RESTARTS = Feature("service restarts", 1)
 REBALANCE = Feature("service rebalances", 1)
+ADOPTION = Feature("reports of running tasks after a restore", 2)
+EXPORTS = Feature("exports of pushed images from Engines", 2)
 
 LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, cron.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
 """The feature that each service label turns on."""

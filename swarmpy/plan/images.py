@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from swarmpy.model.images import canonical_name, pinned_id, pushed_id
+from swarmpy.model.images import canonical_name, parse_config, pinned_id, pushed_id
 from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.objects import Image
+from swarmpy.model.objects import ADOPTED_LABEL, Image
 from swarmpy.model.specs import service_view
 from swarmpy.state.snapshot import ClusterState
 
@@ -60,11 +60,22 @@ def blob_sizes(images: Iterable[Image]) -> dict[str, int]:
 
 
 def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
-    """Return whether the node has a task that runs the image and has not ended."""
+    """Return whether the node has a task that runs the image and has not ended.
+
+    An adopted task does not count, because its spec is only the node's word.
+    """
     return any(
-        task.status.state not in TERMINAL and pushed_id(task.view.container) == image_id
+        task.status.state not in TERMINAL
+        and ADOPTED_LABEL not in task.labels
+        and pushed_id(task.view.container) == image_id
         for task in state.tasks_on(node_id)
     )
+
+
+def has_plain_layers(image: Image, config: bytes) -> bool:
+    """Return whether the image's layers are the uncompressed ones that its configuration lists."""
+    expected = [(digest, "") for digest in parse_config(config).rootfs.diff_ids]
+    return [(layer.digest, layer.compression) for layer in image.layers] == expected
 
 
 def runs_on(image_architecture: str, node_architecture: str) -> bool:

@@ -12,6 +12,9 @@ import hashlib
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
 
+import msgspec
+from msgspec.structs import replace
+
 from swarmpy.model.errors import ClusterError, PermissionDenied, Unavailable
 from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import Body, Stream
@@ -26,6 +29,10 @@ STORE = "image.store"
 """Another manager receives an image's blobs for its store, and holds them until the stream ends."""
 SERVE = "image.serve"
 """The node sends blobs from its store."""
+EXPORT = "image.export"
+"""The node exports a pushed image from its Engine and sends `{"image": IMAGE}`, then blobs. Until then it
+sends `{}` while the export makes progress. Without the image, it sends `{"failed": TEXT}`.
+"""
 LIST = "image.list"
 """The node reports the pushed images in its Engine and the blobs in its store."""
 REMOVE = "image.remove"
@@ -101,6 +108,16 @@ async def copy_missing(stream: Stream, store: BlobStore, image: Image) -> None:
         if blob.digest not in store.digests():
             async with aclosing(receive_blob(stream, blob)) as chunks:
                 await store.write(blob, chunks)
+
+
+async def receive_export(stream: Stream, known: Image) -> Image:
+    """Wait for an `EXPORT` stream's description of the image, and return `known` with those layers."""
+    while not (message := await _next_message(stream)):
+        pass
+    try:
+        return replace(known, layers=msgspec.convert(message.get("image"), Image).layers)
+    except msgspec.ValidationError:
+        raise Unavailable(str(message.get("failed", "malformed message"))[:500]) from None
 
 
 async def _next_message(stream: Stream) -> Body:

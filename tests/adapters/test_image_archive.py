@@ -24,7 +24,7 @@ from swarmpy.streams.image_transfer import CorruptBlobError, read_blob
 LAYERS = (b"base" * 200_000, gzip.compress(b"top", mtime=0))
 
 
-def export(architecture: str = "amd64", without: str = "") -> bytes:
+def export(architecture: str = "amd64", without: str = "", top: bytes = LAYERS[1]) -> bytes:
     """Return an archive in the legacy layout, whose first layer is repeated as a link."""
     contents = (LAYERS[0], b"top", LAYERS[0])
     diff_ids = [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in contents]
@@ -33,7 +33,7 @@ def export(architecture: str = "amd64", without: str = "") -> bytes:
     ]
     files = {
         "1/layer.tar": LAYERS[0],
-        "2/layer.tar": LAYERS[1],
+        "2/layer.tar": top,
         "../outside": b"x",
         "c.json": json.dumps(
             {"os": "linux", "architecture": architecture, "rootfs": {"diff_ids": diff_ids}}

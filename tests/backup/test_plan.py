@@ -40,11 +40,15 @@ def restored(saved: ClusterState, age: int = 0, manager: JoinNode = MANAGER) -> 
     return restore(saved.at + age, saved, manager, "192.168.2.1:2377", DEFAULT_GRACE)
 
 
-def test_only_nodes_and_network_keys_change(saved: ClusterState) -> None:
+def test_only_nodes_address_cursors_and_network_keys_change(saved: ClusterState) -> None:
     state = restored(saved, 90 * ROTATION_PERIOD_NS)
     assert not invariants.check(state)
-    for table in ("services", "tasks", "networks", "secrets", "configs", "volumes"):
+    for table in ("services", "tasks", "secrets", "configs", "volumes"):
         assert list(getattr(state, table)) == list(getattr(saved, table)) != []
+    for new, old in zip(state.networks, saved.networks, strict=True):
+        assert replace(new, subnets=old.subnets, version=old.version, updated_at=old.updated_at) == old
+        for moved, subnet in zip(new.subnets, old.subnets, strict=True):
+            assert replace(moved, cursor=subnet.cursor) == subnet != moved
     kept = {name: getattr(saved.cluster, name) for name in ("network_keys", "version", "updated_at")}
     assert replace(state.cluster, **kept) == saved.cluster
     assert [node.id for node in state.nodes if node.manager_address or node.view.role == "manager"] == ["new"]

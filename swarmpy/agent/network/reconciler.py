@@ -84,6 +84,8 @@ class NetworkReconciler:
             on_applied,
         )
         self.tables: dict[str, NetworkTable] = {}
+        self._received: dict[str, NetworkTable] = {}
+        """The tables as the leader sent them. They differ from `tables` only after a restore."""
         self.complete, self._seq, self._session_number = False, 0, 0
         self.links = LinkCache(ports.overlay)
         self.drift = DriftLog()
@@ -115,12 +117,16 @@ class NetworkReconciler:
     def update_tables(self, message: NetworkUpdates) -> None:
         """Apply table updates from the leader."""
         if message.full:
-            self.tables = {}
+            self._received = {}
             self.complete = True
         for delta in message.deltas:
-            self.tables[delta.head.id] = apply_delta(self.tables.get(delta.head.id), delta)
+            self._received[delta.head.id] = apply_delta(self._received.get(delta.head.id), delta)
         for network_id in message.removed:
-            self.tables.pop(network_id, None)
+            self._received.pop(network_id, None)
+        self.tables = {
+            key: local_tables.keep_endpoints(table, self.tables.get(key), message.awaited)
+            for key, table in self._received.items()
+        }
         self._seq = message.seq
         self._unsaved = True
         self.changed()
@@ -160,7 +166,7 @@ class NetworkReconciler:
 
     def clear_tables(self) -> None:
         """Drop all tables, so that every network is removed."""
-        self.tables, self.complete = {}, True
+        self.tables, self._received, self.complete = {}, {}, True
         self.changed()
 
     def changed(self) -> None:

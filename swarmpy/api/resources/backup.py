@@ -15,6 +15,7 @@ from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, Route, shielded
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET, SERVICE
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND, normalize_keys
@@ -22,6 +23,7 @@ from swarmpy.pki.backup import CHUNK_BYTES, SALT_BYTES, BackupError
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.cluster.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
+from swarmpy.state.snapshot import ClusterState
 
 T = TypeVar("T")
 
@@ -177,4 +179,18 @@ def _summary(opened: backup_file.Backup) -> render.Json:
         "secrets": sorted(item.name for item in state.listed(SECRET)),
         "configs": sorted(item.name for item in state.listed(CONFIG)),
         "volumes": sorted({item.name for item in state.volumes}),
+        "images": _needed_images(state),
     }
+
+
+def _needed_images(state: ClusterState) -> list[render.Json]:
+    """List the images that the services run, and those of their held updates."""
+    users: dict[tuple[str, bool], set[str]] = {}
+    for service in state.services:
+        for spec in (service.view, service.requested.view):
+            container = spec.task_template.container
+            users.setdefault((container.image, bool(pushed_id(container))), set()).add(service.name)
+    return [
+        {"image": image, "pushed": pushed, "services": sorted(names)}
+        for (image, pushed), names in sorted(users.items())
+    ]

@@ -17,6 +17,7 @@ from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -90,6 +91,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "converged": counts.converged,
         "finished": count_finished_slots(state, service),
         "gave_up": has_exhausted_restarts(state, service),
+        "warnings": deployment_warnings(state, service),
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},

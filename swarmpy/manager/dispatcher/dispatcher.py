@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from swarmpy.manager.dispatcher.adoption import adopt_tasks
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
@@ -210,6 +211,8 @@ class Dispatcher:
                 if self._drains:
                     for item in self._sessions.values():
                         item.dirty.set()
+            case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
+                session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
                 await session.uncommitted.put(message)
 
@@ -266,6 +269,8 @@ class Dispatcher:
             node=session.node_id, state=NodeState.READY, address=address, description=hello.description
         )
         await self._submit(observation)
+        if (node := self._state().nodes.get(session.node_id)) is not None and node.description.unconfirmed:
+            await adopt_tasks(session, node, self._submit)
 
     async def _send_loop(self, session: Session) -> None:
         """Send the node a full update, then an incremental one after each change."""

@@ -84,7 +84,10 @@ class DrainTracker:
         return sorted(unconfirmed)
 
     def _may_route_traffic(self, now: float, state: ClusterState, node_id: str) -> bool:
-        down_now = state.nodes[node_id].status.state is NodeState.DOWN
+        node = state.nodes[node_id]
+        down_now = node.status.state is NodeState.DOWN
+        if down_now and node.description.unconfirmed:  # it was lost before the restore
+            return False
         return not down_now or now - self._down_since.get(node_id, -inf) < draining.DOWN_NODE_GRACE
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:

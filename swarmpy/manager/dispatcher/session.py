@@ -11,7 +11,7 @@ from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import template_view
 from swarmpy.ports import Channel
 from swarmpy.state.snapshot import ClusterState
@@ -42,7 +42,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         node_id=task.node_id,
         template=task.template,
         endpoint=task.endpoint,
-        desired=task.desired,
+        desired=TaskState.RUNNING if task.kept else task.desired,
         auth=task.auth,
         service_labels=service.view.labels if service else {},
         state=task.status.state,
@@ -76,6 +76,8 @@ class Session:
         default_factory=lambda: asyncio.Queue(MAX_UNCOMMITTED)
     )
     """Messages waiting for a commit. None means that a suspect node is responsive again."""
+    running_tasks: asyncio.Queue[m.RunningTask] | None = None
+    """The answers to a `TasksRequest`, while one is open."""
     cluster: m.ClusterUpdate | None = None
     networks: NetworkSync = field(default_factory=NetworkSync)
     unreachable_peers: tuple[str, ...] = ()
@@ -132,7 +134,8 @@ class Session:
         templates = {
             task.template
             for task, _, _ in self.assignment_cache.values()
-            if task.status.state not in TERMINAL
+            # An adopted task has its files already, and its spec is only the node's word.
+            if task.status.state not in TERMINAL and ADOPTED_LABEL not in task.labels
         }
         needed = {(file.kind, file.id) for text in templates for file in template_view(text).container.files}
         sent, self.payloads = self.payloads, needed

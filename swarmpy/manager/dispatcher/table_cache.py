@@ -10,6 +10,7 @@ from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import ACK_TIMEOUT
+from swarmpy.plan.nodes.status import awaited_nodes
 from swarmpy.state.snapshot import ClusterState
 
 MAX_UNACKED = 64
@@ -30,6 +31,7 @@ class TableCache:
         self._stale: set[str] = set()
         """Networks whose services or nodes changed since their tables were built."""
         self._on_all_nodes: tuple[object, object, frozenset[str]] = None, None, frozenset()
+        self._awaited: tuple[object, tuple[str, ...]] = None, ()
         self.build_count = 0
         """Number of tables built."""
 
@@ -50,6 +52,13 @@ class TableCache:
             on_all_nodes = tables.cluster_wide_networks(state)
             self._on_all_nodes = state.services, state.networks, on_all_nodes
         return sorted(tables.workload_networks(state, node_id) | on_all_nodes)
+
+    def awaited(self) -> tuple[str, ...]:
+        """Return the sorted IDs of the nodes that have not reconnected since a restore."""
+        state = self.state()
+        if self._awaited[0] is not state.nodes:
+            self._awaited = state.nodes, tuple(sorted(node.id for node in awaited_nodes(state)))
+        return self._awaited[1]
 
     def get(self, network_id: str) -> NetworkTable | None:
         """Return the network's table, or None if the network no longer exists."""
@@ -97,6 +106,7 @@ class NetworkSync:
     """Session start, in seconds on the leader's monotonic clock."""
     applied_version: int = 0
     """The cluster state version that the node's kernel is known to reflect."""
+    _awaited: tuple[str, ...] = ()
     _in_progress: frozenset[str] = frozenset()
     """Networks in the update that is being built."""
     _unacked: list[tuple[int, int, frozenset[str]]] = field(default_factory=list)
@@ -112,6 +122,7 @@ class NetworkSync:
         """
         state_version, network_ids = cache.state().version, cache.networks_of(node_id)
         self._in_progress = frozenset(network_ids)
+        awaited_before, self._awaited = self._awaited, cache.awaited()
         desired: dict[str, NetworkTable] = {}
         deltas: list[TableDelta] = []
         for key in network_ids:
@@ -126,14 +137,16 @@ class NetworkSync:
                 yield
         removed = tuple(sorted(key for key in self.tables if key not in desired))
         self.tables, self._in_progress = desired, frozenset()
-        if not (full or deltas or removed):
+        if not (full or deltas or removed or awaited_before != self._awaited):
             self._mark_unchanged(state_version)
             return None
         self._unacked.append((seq, state_version, frozenset(removed)))
         if len(self._unacked) > MAX_UNACKED:  # merge the two oldest entries
             (_, _, one), (last, version, other) = self._unacked[:2]
             self._unacked[:2] = [(last, version, one | other)]
-        return NetworkUpdates(seq=seq, full=full, deltas=tuple(deltas), removed=removed)
+        return NetworkUpdates(
+            seq=seq, full=full, deltas=tuple(deltas), removed=removed, awaited=self._awaited
+        )
 
     def _mark_unchanged(self, version: int) -> None:
         if self._unacked:

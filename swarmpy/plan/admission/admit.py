@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from swarmpy.model import commands as c
 from swarmpy.plan import features
 from swarmpy.plan.admission import (
+    adoption,
     autoscale,
     cluster,
     cron,
@@ -148,6 +149,8 @@ def _admit_node(
             return node.renew_certificate(now, state, command)
         case c.SetRole():
             return node.set_role(now, state, command)
+        case c.AdoptTask():
+            return adoption.adopt(now, state, command)
         case c.ObserveHostAlive():
             return node.record_host_alive(now, state, command)
         case c.LeaveCluster():

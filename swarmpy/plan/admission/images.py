@@ -19,6 +19,10 @@ from swarmpy.state.snapshot import ClusterState
 def admit(state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c.Result]:
     """Return the changes and result of a command on images. Raises ClusterError."""
     match command:
+        case c.RecordImage(name=""):
+            known = state.images.get(command.image.id)
+            changes = [Put(replace(known, layers=command.image.layers), "image recovered")] if known else []
+            return list(changes), c.Result(id=command.image.id)
         case c.RecordImage():
             return _record(state, command.image, checked_name(command.name)), c.Result(id=command.image.id)
         case c.UntagImage():

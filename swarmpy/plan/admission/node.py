@@ -224,6 +224,8 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
         extended_timeout=status.extended_timeout if unchanged else 0,
     )
     description = command.description or node.description
+    if description.unconfirmed != node.description.unconfirmed:
+        description = replace(description, unconfirmed=node.description.unconfirmed)
     if description.host is not None and description.host != node.description.host:
         description = replace(description, host=host_usage.sanitize(description.host))
     if description.devices is not None and description.devices != node.description.devices:

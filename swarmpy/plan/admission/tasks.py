@@ -27,6 +27,8 @@ MAX_BATCH_BYTES = 800_000
 """Maximum total size of the tasks in one part of a report; well below the writer's batch limit."""
 TASK_OVERHEAD_BYTES = 1_000
 """Estimated size of a task, excluding its template."""
+MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH = 4, 200
+"""What is stored of the volumes that a task's image declares."""
 
 
 def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
@@ -70,6 +72,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
         return None
     if not is_container_id(status.container_id):  # its prefix becomes a DNS name
         status = replace(status, container_id="")
+    if status.image_volumes:
+        paths = status.image_volumes[:MAX_IMAGE_VOLUMES]
+        status = replace(status, image_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))
     updated = apply_status(now, task, status)
     return updated if updated.status != task.status else None
 

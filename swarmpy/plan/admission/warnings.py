@@ -10,7 +10,9 @@ from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes import image_volumes
 from swarmpy.state.snapshot import ClusterState
 
 SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
@@ -38,11 +40,21 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
     return warnings
 
 
+def _lost_image_volumes(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Return a warning if the update replaces tasks that keep data in a volume of their image."""
+    if old is None or old.spec_version == new.spec_version:
+        return []
+    running = image_volumes.running_with_image_volumes(state, old)
+    replaced = [task for task in running if is_dirty(new, task, state.nodes.get(task.node_id))]
+    return [image_volumes.loss_warning(new, replaced)] if replaced else []
+
+
 CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
     label_warnings,
     placement_warnings,
     volume_warnings,
+    _lost_image_volumes,
     dependency_warnings,
     host_conflicts.service_warnings,
 )

@@ -130,6 +130,15 @@ def next_address(subnet: Subnet, used: Collection[str]) -> tuple[str, Subnet] | 
     return None
 
 
+def skip_ahead(subnet: Subnet) -> Subnet:
+    """Move the cursor far ahead, past the addresses that were allocated after a backup."""
+    first, last = _offset_range(subnet)
+    size = max(1, last - first + 1)
+    return replace(
+        subnet, cursor=first + (max(subnet.cursor, first) - first + min(size // 2, 1 << 16)) % size
+    )
+
+
 def is_allocatable(subnet: Subnet, address: str) -> bool:
     """Return whether `address` is assignable: not the network, broadcast, gateway or a reserved address."""
     low, high = _bounds(parse(subnet.subnet))

@@ -13,6 +13,7 @@ from swarmpy.model.objects import Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
@@ -42,6 +43,7 @@ def restore(
     changes = [
         Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),
+        *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
     ]
     state = state.with_changes(changes, index, now)
     state = state.with_changes(nodes.join(now, state, manager)[0], index, now)
@@ -70,6 +72,7 @@ def _as_worker(now: int, node: Node, grace: int) -> Node:
         role_version=now,
         manager_address="",
         status=status,
+        description=replace(node.description, unconfirmed=True),
     )
 
 

@@ -5,7 +5,7 @@ Also determines which tasks receive traffic and which nodes need which table.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
@@ -20,7 +20,7 @@ from swarmpy.model.network.tables import (
     ServiceEntry,
     derive_mac,
 )
-from swarmpy.model.objects import Network, Node, Service, Task
+from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
@@ -246,19 +246,28 @@ def _standalone_endpoints(state: ClusterState, network: Network) -> Iterable[End
         )
 
 
-def serving_tasks(cluster_state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
+def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> frozenset[str]:
     """Return the IDs of the tasks that should receive traffic: running, desired running, on a healthy node.
 
     Nodes that have not yet contacted a new leader count as healthy, so a leader change removes no backends.
-    If all of a service's tasks are on suspect nodes they are kept, because they may still respond.
+    If all of a service's tasks are on suspect nodes they are kept, because they may still respond. After a
+    restore, a node that has not reconnected is suspect for services that have changed since the backup.
     """
+    changed = {task.service_id for task in tasks if ADOPTED_LABEL in task.labels}
     healthy: dict[str, list[str]] = {}
     suspect: dict[str, list[str]] = {}
     for task in tasks:
-        if task.status.state != TaskState.RUNNING or task.desired != TaskState.RUNNING:
+        if task.status.state != TaskState.RUNNING or (task.desired != TaskState.RUNNING and not task.kept):
             continue
         node = cluster_state.nodes.get(task.node_id)
         state = node.status.state if node is not None else NodeState.DOWN
+        if (
+            task.service_id in changed
+            and state is NodeState.UNKNOWN
+            and node
+            and node.description.unconfirmed
+        ):
+            state = NodeState.DISCONNECTED
         if state in (NodeState.READY, NodeState.UNKNOWN):
             healthy.setdefault(task.service_id, []).append(task.id)
         elif state is NodeState.DISCONNECTED:

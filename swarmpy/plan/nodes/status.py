@@ -7,6 +7,7 @@ from functools import lru_cache
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN, Availability, NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
+from swarmpy.state.snapshot import ClusterState
 
 
 def is_reachable(node: Node | None) -> bool:
@@ -39,3 +40,8 @@ def is_usable(node: Node | None) -> bool:
     if node is None or not is_reachable(node) or is_shutting_down(node):
         return False
     return availability(node) != Availability.DRAIN
+
+
+def awaited_nodes(state: ClusterState) -> list[Node]:
+    """Return the nodes that are not down, but whose tasks are known only from a restored backup."""
+    return [node for node in state.nodes.rows.values() if node.description.unconfirmed and is_reachable(node)]

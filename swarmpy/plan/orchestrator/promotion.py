@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
@@ -30,6 +30,8 @@ def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: 
     for task in slot.live:
         if task.desired != TaskState.READY or task.status.state in TERMINAL:
             continue
+        if any(ADOPTED_LABEL in old.labels for old in stopping_tasks(state, slot, task)):
+            continue  # after a restore, the wait is `handover`'s and has no timeout
         start_at, reason = start_time(state, slot, task)
         if now >= start_at:
             started = msgspec.structs.replace(task, desired=TaskState.RUNNING)

@@ -54,6 +54,7 @@ class SlotIndex:
         "dirty",
         "failed",
         "filled",
+        "kept",
         "preparing",
         "slots",
         "unwanted",
@@ -81,6 +82,8 @@ class SlotIndex:
         """Slots with a task that is no longer live."""
         self.failed: dict[str, Task] = {}
         """Failed and rejected tasks, by ID."""
+        self.kept: dict[str, Task] = {}
+        """Tasks that were kept after a restore, by ID."""
         self.versions: dict[int, int] = {}
         """Task count per spec version."""
         self.dirty: set[SlotKey] = set()
@@ -161,6 +164,11 @@ class SlotIndex:
             self.versions[task.spec_version] = count
         else:
             del self.versions[task.spec_version]
+        if task.labels and task.kept:
+            if delta > 0:
+                self.kept[task.id] = task
+            else:
+                del self.kept[task.id]
         if task.status.state in FAILURE_STATES:
             if delta > 0:
                 self.failed[task.id] = task

@@ -43,6 +43,11 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
         return [task for task in self.tasks if task.desired <= TaskState.RUNNING]
 
     @property
+    def kept(self) -> list[Task]:
+        """Tasks that are not live, but serve until `handover` releases them."""
+        return [task for task in (*self.tasks, *self.removing) if task.kept]
+
+    @property
     def newest(self) -> Task:
         """The most recently created task."""
         return self.tasks[-1]

@@ -19,7 +19,16 @@ from swarmpy.plan.cron import planner as cron
 from swarmpy.plan.dependencies import release
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.nodes import liveness
-from swarmpy.plan.orchestrator import drainer, enforcer, promotion, reaper, restart, stop_first, update
+from swarmpy.plan.orchestrator import (
+    drainer,
+    enforcer,
+    handover,
+    promotion,
+    reaper,
+    restart,
+    stop_first,
+    update,
+)
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
@@ -195,6 +204,14 @@ def _has_unplaced_update(cached: ServiceCache) -> bool:
     return bool(stop_first.unplaced_slots(cached.service, cached.slot_index))
 
 
+def _hand_over(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return handover.hand_over(now, state, cached.service, cached.slot_index)
+
+
+def _has_kept_tasks(cached: ServiceCache) -> bool:
+    return bool(cached.slot_index.kept)
+
+
 def _is_changing(cached: ServiceCache) -> bool:
     return _is_rolling(cached) and bool(cached.slot_index.changing)
 
@@ -229,6 +246,7 @@ STEPS = (
     Step(service=_rolling_update, applies_to=_is_rolling),
     Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # the update may have ended an attempt
+    Step(service=_hand_over, applies_to=_has_kept_tasks, volatile=_has_kept_tasks),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),

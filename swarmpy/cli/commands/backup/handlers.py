@@ -99,6 +99,17 @@ def _describe(summary: dict[str, Any]) -> Iterator[str]:
     }
     for kind, items in (names | {kind: summary[kind] for kind in _KINDS}).items():
         yield f"{kind.capitalize() + ':':11}{', '.join(items) or 'none'}"
+    yield from _describe_images(summary.get("images", []))
+
+
+def _describe_images(images: list[dict[str, Any]]) -> Iterator[str]:
+    for number, item in enumerate(images):
+        source = "pushed" if item["pushed"] else "registry"
+        yield f"{'' if number else 'Images:':11}{item['image']} ({source}; for {', '.join(item['services'])})"
+    if any(item["pushed"] for item in images):
+        yield ""
+        yield "Pushed images are not in the backup. The manager copies each from an Engine that still has"
+        yield "it. After a restore, push or deploy again those for which 'swarmpy image ls' shows no copies."
 
 
 def _next_steps(reply: dict[str, Any]) -> Iterator[str]:

@@ -64,11 +64,17 @@ class OutcomeReporter:
             text = f"service {status['name']}: a task failed: {update['error']}"
             self._report_task(client, text, update.get("log_task", ""))
 
+    def warnings(self, status: Status) -> None:
+        """At the end of a wait, report what only running tasks reveal about the service."""
+        for warning in status.get("warnings", ()):
+            self._report(f"Warning: {escape_control(warning)}")
+
     def shortfall(self, client: Client, status: Status) -> None:
         """At the end of a wait that counts as a success, report whatever is not as requested."""
         if not status or status["job"]:
             return
         self.failures(client, status)
+        self.warnings(status)
         problems = []
         if status["running"] + status["finished"] < status["total"]:
             problems.append(f"only {status['running']} of {status['total']} tasks run its current spec")

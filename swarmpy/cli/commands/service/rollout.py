@@ -138,6 +138,8 @@ def wait_for_services(
                 rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
                 writer.update_line(status["name"], rollout.text)
                 outcomes[status["id"]].failures(client, status)
+                if rollout.done:
+                    outcomes[status["id"]].warnings(status)
                 if rollout.failed:
                     outcomes[status["id"]].update_failure(client, status)
                     hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(

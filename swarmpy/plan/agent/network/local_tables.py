@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 
+import msgspec
+
 from swarmpy.model.network import addressing
 from swarmpy.model.network.dataplane import (
     Link,
@@ -278,3 +280,28 @@ def _target_port(port: PublishedPort, endpoint: Endpoint) -> int:
     """Return the backend's target port for `port`, or 0 if it gets none of that port's traffic."""
     targets = {(protocol, published): target for protocol, published, target in endpoint.targets}
     return targets.get((port.protocol, port.published), port.target)
+
+
+def keep_endpoints(
+    table: NetworkTable, previous: NetworkTable | None, nodes: Collection[str]
+) -> NetworkTable:
+    """Return `table` with the endpoints on `nodes` taken from `previous`.
+
+    A restored leader knows those nodes only from its backup, and this node's last table is newer than that.
+    """
+    if previous is None or not nodes:
+        return table
+    current = [item for item in table.endpoints if item.node_id not in nodes]
+    taken = {address for item in current for address in item.addresses}
+    by_name = {service.name: service.id for service in table.services}
+    recreated = {service.id: by_name.get(service.name, service.id) for service in previous.services}
+    kept = [
+        msgspec.structs.replace(item, service_id=recreated.get(item.service_id, item.service_id))
+        for item in previous.endpoints
+        if item.node_id in nodes and taken.isdisjoint(item.addresses)
+    ]
+    return msgspec.structs.replace(
+        table,
+        endpoints=tuple(sorted((*current, *kept), key=lambda item: item.id)),
+        peers=tuple(sorted({*table.peers, *(item.vtep for item in kept)})),
+    )

@@ -65,6 +65,7 @@ class Container(msgspec.Struct, frozen=True):
     """Whether another process may just have requested its start."""
     link_error: str = ""
     """Why it must be stopped after permanently losing a network link, or ""."""
+    image_volumes: tuple[str, ...] = ()
 
     @property
     def task_id(self) -> str:

@@ -231,6 +231,7 @@ def _next_status(
         pid=container.pid if container.alive else 0,
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
+        image_volumes=container.image_volumes if container.alive else (),
     )
 
 
