@@ -1,4 +1,4 @@
-"""Rate of `swarmpy volume move` and the daemons' peak memory, compared with `tar | nc`.
+"""`swarmpy volume move`: its rate beside `tar | nc`, its downtime beside a full copy, and peak memory.
 
 python -m tests.bench.volumes [--megabytes 1000] [--rounds 3] [--write]        (as root)
 """
@@ -23,6 +23,16 @@ FILES, PORT = 100, "9000"
 SOURCE, COPY = "/var/lib/docker/volumes/bench/_data", "/var/lib/docker/bench-copy"
 NETCAT, RATE = "tar and nc", "rate (MB/s)"
 ROLES = {"w1": "source", "m1": "manager", "w2": "target"}
+FULL_COPY, PAGE = "without rsync", 8192
+CHANGES = {
+    "1% of the files replaced": "head -c {size} /dev/urandom >1",
+    "1% of the pages of every file changed": (
+        "for n in $(seq {files}); do for page in $(seq $((RANDOM % 100)) 100 {pages}); do "
+        "dd if=/dev/urandom of=$n bs={page} seek=$page count=1 conv=notrunc 2>/dev/null; done; done"
+    ),
+}
+TASK = "cd /data; note() {{ cat /proc/uptime >>times; }}; note; trap '{change}; note; exit' TERM; sleep 1d & wait"
+"""Notes the time when it starts and when it exits. It makes its change on SIGTERM, so after any precopy."""
 
 
 def fill(cluster: Cluster, megabytes: int) -> None:
@@ -54,6 +64,35 @@ def move(cluster: Cluster) -> float:
     return seconds
 
 
+def downtime(cluster: Cluster) -> float:
+    """Move the task's volume to the other worker, and return the seconds from its exit to its next start."""
+    source = cluster.wait_running("bench", 1)[0]["Node"]
+    target = "w2" if source == "w1" else "w1"
+    cluster.swarmpy("volume", "move", "bench", "--node", source, "--to", target, seconds=300)
+    cluster.swarmpy("volume", "rm", "--node", source, "bench")
+    lines = cluster.exec_on(target, "tail", "-n2", f"{SOURCE}/times").stdout.splitlines()
+    exited, started = (float(line.split()[0]) for line in lines)
+    return started - exited
+
+
+def measure_downtime(cluster: Cluster, megabytes: int, rounds: int) -> Samples:
+    samples, size = Samples(), megabytes * 10**6 // FILES
+    flags = ("--mount", "src=bench,dst=/data", "--volume-affinity", "required", "--stop-grace-period", "60s")
+    for case, change in CHANGES.items():
+        script = TASK.format(change=change.format(size=size, files=FILES, page=PAGE, pages=size // PAGE - 1))
+        [node] = cluster.swarmpy("volume", "inspect", "-f", "{{.Node}}", "bench").stdout.split()
+        pinned = f"node.hostname=={node}"
+        cluster.create("bench", *flags, "--constraint", pinned, command=("sh", "-c", script))
+        cluster.wait_running("bench", 1)
+        cluster.swarmpy("service", "update", "--constraint-rm", pinned, "--update-monitor", "1s", "bench")
+        for _ in range(rounds):
+            with cluster.without_program("w1", "rsync"):
+                samples.add(f"downtime, {case} (s)", FULL_COPY, downtime(cluster))
+            samples.add(f"downtime, {case} (s)", OURS, downtime(cluster))
+        cluster.swarmpy("service", "rm", "bench")
+    return samples
+
+
 def peak_memory(cluster: Cluster, node: str) -> float:
     """Return the peak resident memory of the node's daemon so far, in MiB."""
     daemon = nodes.find_program(cluster.lab, cluster.lab.node(node), "daemon")
@@ -79,7 +118,8 @@ def main() -> None:
             for node, role in ROLES.items():
                 samples.add(f"{role} daemon: peak memory before (MiB)", OURS, before[node])
                 samples.add(f"{role} daemon: peak memory after (MiB)", OURS, peak_memory(cluster, node))
-        report.add(*table(samples.figures, NETCAT))
+            downtimes = measure_downtime(cluster, options.megabytes, options.rounds)
+        report.add(*table(downtimes.figures, FULL_COPY), "", *table(samples.figures, NETCAT))
 
 
 if __name__ == "__main__":

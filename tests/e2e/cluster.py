@@ -99,6 +99,15 @@ class Cluster:
                 lambda: self.swarmpy(*args, check=False).returncode == 0, 45, "the heartbeat is as usual"
             )
 
+    @contextmanager
+    def without_program(self, node: str, program: str) -> Iterator[None]:
+        """Within the block, a system program is not executable in the node's mount namespace."""
+        self.exec_on(node, "mount", "--bind", "/dev/null", f"/usr/bin/{program}")
+        try:
+            yield
+        finally:
+            self.exec_on(node, "umount", f"/usr/bin/{program}")
+
     # -------------------------------------------------- queries
 
     def nodes(self, via: str = "m1") -> dict[str, dict[str, str]]:
