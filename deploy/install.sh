@@ -120,6 +120,7 @@ missing_packages() {
     if [ "$kind" = git ] && ! has git; then printf '%s\n' git ca-certificates; fi
     has iptables || echo iptables
     has modprobe || echo kmod
+    has rsync || echo rsync
     ldconfig -p | grep 'libnftables\.so\.1 ' >/dev/null || echo libnftables1
 }
 

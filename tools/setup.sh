@@ -35,6 +35,7 @@ missing_packages() {
     # It needs a helper on processors with AMX: tests/uml/registers.c
     if grep -qw amx_tile /proc/cpuinfo; then has cc || printf '%s\n' gcc libc6-dev; fi
     static_busybox || echo busybox-static
+    has rsync || echo rsync
     has_library libnftables.so.1 || echo libnftables1
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then
         echo apparmor

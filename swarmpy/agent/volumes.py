@@ -1,4 +1,4 @@
-"""Stream handlers that list, remove, export and import this node's volumes (model/streams/volumes.py)."""
+"""Stream handlers that list, remove and copy this node's volumes (model/streams/volumes.py)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import aclosing, suppress
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
 from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import (
     Body,
@@ -18,6 +18,7 @@ from swarmpy.ports import (
     Engine,
     EngineError,
     EngineUnavailableError,
+    StagedVolume,
     StreamHandler,
     VolumeError,
     Volumes,
@@ -29,6 +30,8 @@ SIZE_TIMEOUT = 10.0
 """Seconds for measuring the volumes of one listing. The rest are listed without a size."""
 CLEANUP_RETRY_INTERVAL = 5.0
 """Seconds between attempts to remove abandoned staging space. At boot, the Engine starts later."""
+PROGRESS_INTERVAL = 0.2
+"""Minimum seconds between the byte counts of a pass."""
 
 
 class VolumeStreams:
@@ -44,6 +47,8 @@ class VolumeStreams:
             vs.REMOVE: self._remove,
             vs.EXPORT: self._export,
             vs.IMPORT: self._import,
+            vs.SEND: self._send,
+            vs.RECEIVE: self._receive,
         }
         return {kind: _with_cluster_errors(handler) for kind, handler in kinds.items()}
 
@@ -99,9 +104,37 @@ class VolumeStreams:
         async with self._volumes.stage(params.size) as staged:
             await channel.send({"ready": True})
             await staged.extract(_receive_archive(channel))
-            await channel.send({"staged": True})
-            if not (await channel.recv()).get("commit"):
-                return
+            await self._commit(channel, staged, params)
+
+    async def _send(self, channel: Channel, body: Body) -> None:
+        name = msgspec.convert(body, vs.VolumeParams).name
+        vs.check_access(volume := await self._get(name))
+        if obstacle := await self._volumes.check_incremental(volume):
+            raise Unimplemented(obstacle)
+        async for kind in _passes(channel):
+            idle = kind is not vs.Pass.PRECOPY
+            vs.check_access(volume := await self._get(name), idle=idle)
+            await self._volumes.send(volume, _ChannelLink(channel), kind)
+            if kind is vs.Pass.VERIFY:
+                vs.check_access(await self._get(name), idle=True)
+
+    async def _receive(self, channel: Channel, body: Body) -> None:
+        params = msgspec.convert(body, vs.ImportParams)
+        if obstacle := await self._volumes.check_incremental():
+            raise Unimplemented(obstacle)
+        await self._check_target(params, idle=False)
+        async with self._volumes.stage(params.size) as staged:
+            first = True
+            async for kind in _passes(channel):
+                old_copies = await self._volumes.find(params.name) if first else []
+                await staged.receive(_ChannelLink(channel), kind, next(iter(old_copies), None))
+                first = False
+            await self._commit(channel, staged, params)
+
+    async def _commit(self, channel: Channel, staged: StagedVolume, params: vs.ImportParams) -> None:
+        """Report the staged files, and make them the volume's content if the manager says so."""
+        await channel.send({"staged": True})
+        if (await channel.recv()).get("commit"):
             await self._check_target(params, idle=True)
             await staged.commit(params)
             logger.info("volume imported: volume=%s", params.name)
@@ -118,6 +151,33 @@ class VolumeStreams:
         if not found:
             raise NotFound(f"volume {name} not found")
         return found[0]
+
+
+class _ChannelLink:
+    """Implements `CopyLink` with the `data` and `bytes` messages of a stream."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel, self._next_report = channel, 0.0
+
+    async def read(self) -> bytes:
+        return msgspec.convert((await self._channel.recv()).get("data"), bytes)
+
+    async def write(self, data: bytes) -> None:
+        await self._channel.send({"data": data})
+
+    def report(self, size: int) -> None:
+        if (now := asyncio.get_running_loop().time()) >= self._next_report:
+            self._next_report = now + PROGRESS_INTERVAL
+            self._channel.try_send({"bytes": size})
+
+
+async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
+    """Yield the passes that the manager asks for, up to the last, and confirm each when it has run."""
+    await channel.send({"ready": True})
+    kind = None
+    while kind is not vs.Pass.VERIFY:
+        yield (kind := msgspec.convert((await channel.recv()).get("pass"), vs.Pass))
+        await channel.send({"passed": True})
 
 
 async def _receive_archive(channel: Channel) -> AsyncIterator[bytes]:

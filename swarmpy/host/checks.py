@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 from swarmpy.host import versions
+from swarmpy.model import rsync
 
 PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
 """A node's default ports: cluster management, VXLAN, and probes between nodes."""
@@ -47,6 +48,7 @@ class Observed:
     """None if it is not known."""
     libnftables: bool = True
     gnu_tar: bool = True
+    rsync: bool = True
     engine: Json | None = None
     """The Engine's own /info, or None with `engine_error`."""
     engine_error: str = ""
@@ -78,6 +80,7 @@ def findings(seen: Observed) -> list[Finding]:
         _docker_swarm,
         _kernel,
         _tar,
+        _rsync,
         _ports,
         _disk,
         _clock,
@@ -185,6 +188,12 @@ def _tar(seen: Observed) -> Iterator[Finding]:
     if not seen.gnu_tar:
         message = "GNU tar is not installed, so this node's volumes cannot be moved, exported or imported"
         yield Finding("tar", "warning", message, "Install the package tar.")
+
+
+def _rsync(seen: Observed) -> Iterator[Finding]:
+    if not seen.rsync:
+        message = f"{rsync.REQUIREMENT} is not installed, so tasks are down for all of a volume's move"
+        yield Finding("rsync", "warning", message, "Install the package rsync.")
 
 
 def _ports(seen: Observed) -> Iterator[Finding]:

@@ -97,7 +97,7 @@ from swarmpy.ports.transport import (
     RpcTransport,
     TransportError,
 )
-from swarmpy.ports.volumes import StagedVolume, VolumeError, Volumes
+from swarmpy.ports.volumes import CopyLink, StagedVolume, VolumeError, Volumes
 
 __all__ = [
     "MAX_CHUNK_BYTES",
@@ -111,6 +111,7 @@ __all__ = [
     "Clock",
     "ContainerPorts",
     "ControlPlane",
+    "CopyLink",
     "Diagnosis",
     "Disk",
     "DnsAnswer",

@@ -6,11 +6,27 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass
 
 
 class VolumeError(Exception):
     """A volume's files could not be read or written. The message is user-facing."""
+
+
+class CopyLink(Protocol):
+    """The connection between the two ends of one pass of an incremental copy.
+
+    Each end writes b"" last and reads until it gets b"", even if its part of the pass fails.
+    """
+
+    async def read(self) -> bytes:
+        """Return the next bytes from the other end."""
+
+    async def write(self, data: bytes) -> None:
+        """Send at most `MAX_CHUNK_BYTES` to the other end, waiting under backpressure."""
+
+    def report(self, size: int) -> None:
+        """Report the bytes of files that the target has processed so far."""
 
 
 class StagedVolume(Protocol):
@@ -18,6 +34,12 @@ class StagedVolume(Protocol):
 
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         """Consume a tar archive, and return once its files are on disk. A truncated one is an error."""
+
+    async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
+        """Run the target's end of a pass. After `Pass.VERIFY`, the files equal the source's and are on disk.
+
+        Data that the volume `basis` has too is not transferred. That volume is only read.
+        """
 
     async def commit(self, target: ImportParams) -> None:
         """Make the files the content of the `target` volume, atomically and durably.
@@ -46,6 +68,12 @@ class Volumes(Protocol):
 
     def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:
         """Yield the volume's files as a tar archive, in chunks of at most `MAX_CHUNK_BYTES`."""
+
+    async def check_incremental(self, source: LocalVolume | None = None) -> str:
+        """Return why this node cannot receive an incremental copy, or send one of `source`, or else ""."""
+
+    async def send(self, volume: LocalVolume, link: CopyLink, kind: Pass) -> None:
+        """Run the source's end of a pass of an incremental copy."""
 
     def stage(self, size: int) -> AbstractAsyncContextManager[StagedVolume]:
         """Create staging space for the block. It is an error if fewer than `size` bytes are free."""

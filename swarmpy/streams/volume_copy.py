@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Protocol
 
 import msgspec
 
-from swarmpy.model.errors import Unavailable
+from swarmpy.model.errors import ClusterError, Unavailable, Unimplemented
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import MAX_CHUNK_BYTES, Body, Stream
+from swarmpy.streams.tunnel import running
 
 LIST_TIMEOUT = 30.0
 """Seconds for one node's listing, which includes connecting and measuring."""
 MAX_LIST_BYTES = 16 << 20
 """Maximum encoded size of one node's listing, which is enough for some 50,000 volumes."""
+MAX_PRECOPIES, SHORT_PASS_SECONDS = 3, 5.0
+"""A precopy is repeated to catch up with what changed during the last one, unless that was short."""
 
 OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 """`ControlPlane.open_stream`."""
@@ -31,6 +34,9 @@ Progress = Callable[[int], None]
 
 class VolumeCopy(Protocol):
     """A copy of a volume in progress. Call the methods in this order; `precopy` is optional."""
+
+    fallback: str
+    """Why the whole volume is copied in `finish`, or "" if the copy is incremental."""
 
     async def precopy(self) -> None:
         """Copy what can be copied while the tasks run. Files may change or vanish meanwhile."""
@@ -78,7 +84,7 @@ async def open_copy(
     """Begin a copy of the source's `volume`. Leaving the block without a commit changes nothing.
 
     Entering makes the target's checks: it needs room for `volume.size`, and raises AlreadyExists if it has
-    such a volume that is not empty, unless `overwrite` is set.
+    such a volume that is not empty, unless `overwrite` is set. Then that volume is the starting point.
     """
     vs.check_access(volume)
     params = vs.ImportParams(
@@ -88,8 +94,28 @@ async def open_copy(
         options=volume.options,
         size=volume.size or 0,
     )
+    async with AsyncExitStack() as stack:
+        try:
+            sender = await stack.enter_async_context(
+                _open_ready(open_stream, source, vs.SEND, vs.VolumeParams(name=volume.name))
+            )
+            receiver = await stack.enter_async_context(_open_ready(open_stream, target, vs.RECEIVE, params))
+        except Unimplemented as error:
+            fallback = error.message
+        else:
+            yield _IncrementalCopy(sender, receiver, progress)
+            return
     async with open_import(open_stream, target, params) as staged:
-        yield _FullCopy(open_stream, source, volume.name, staged, progress)
+        yield _FullCopy(open_stream, source, volume.name, staged, progress, fallback=fallback)
+
+
+@asynccontextmanager
+async def _open_ready(
+    open_stream: OpenStream, node: Node, kind: str, params: msgspec.Struct
+) -> AsyncIterator[Stream]:
+    async with open_stream(node, kind, msgspec.to_builtins(params)) as stream:
+        await expect(stream, "ready")
+        yield stream
 
 
 class Import:
@@ -118,8 +144,7 @@ class Import:
 @asynccontextmanager
 async def open_import(open_stream: OpenStream, node: Node, params: vs.ImportParams) -> AsyncIterator[Import]:
     """Begin an import, once the node has made its checks."""
-    async with open_stream(node, vs.IMPORT, msgspec.to_builtins(params)) as stream:
-        await expect(stream, "ready")
+    async with _open_ready(open_stream, node, vs.IMPORT, params) as stream:
         yield Import(stream)
 
 
@@ -143,18 +168,78 @@ async def read_archive(
 
 async def expect(stream: Stream, key: str) -> None:
     """Receive the next message, which must have `key`."""
-    if key not in await stream.recv():
+    while "bytes" in (message := await stream.recv()):  # a late progress report
+        pass
+    if key not in message:
         raise Unavailable(f"the node sent an unexpected message instead of {key!r}: check its version")
+
+
+class _IncrementalCopy:
+    """Implements `VolumeCopy` by relaying passes between a `SEND` and a `RECEIVE` stream."""
+
+    fallback = ""
+
+    def __init__(self, sender: Stream, receiver: Stream, progress: Progress) -> None:
+        self._sender, self._receiver, self._progress = sender, receiver, progress
+
+    async def precopy(self) -> None:
+        clock = asyncio.get_running_loop().time
+        for _ in range(MAX_PRECOPIES):
+            started = clock()
+            await self._run(vs.Pass.PRECOPY)
+            if clock() - started < SHORT_PASS_SECONDS:
+                break
+
+    async def finish(self) -> None:
+        await self._run(vs.Pass.DIFFERENCE)
+        await self._run(vs.Pass.VERIFY)
+        await expect(self._receiver, "staged")
+
+    async def commit(self) -> None:
+        await Import(self._receiver).commit()
+
+    async def _run(self, kind: vs.Pass) -> None:
+        ends = (self._sender, self._receiver)
+        for stream in ends:
+            await stream.send({"pass": kind.value})
+        async with running(self._relay(*ends), self._relay(*reversed(ends))) as relays:
+            await asyncio.gather(*relays)
+        errors = []
+        for stream in ends:  # one end's failure fails the other too, and either may have the cause
+            try:
+                await expect(stream, "passed")
+            except ClusterError as error:
+                errors.append(error)
+        if errors:
+            raise type(errors[0])("; ".join(error.message for error in errors))
+
+    async def _relay(self, origin: Stream, destination: Stream) -> None:
+        data = None
+        while data != b"":
+            message = await origin.recv()
+            if isinstance(data := message.get("data"), bytes):
+                await destination.send({"data": data})
+            elif isinstance(size := message.get("bytes"), int):
+                self._progress(size)
+            else:
+                raise Unavailable("a node sent an unexpected message during the copy: check its version")
 
 
 class _FullCopy:
     """Implements `VolumeCopy` with one tar archive, which is sent after the tasks have stopped."""
 
     def __init__(
-        self, open_stream: OpenStream, source: Node, name: str, staged: Import, progress: Progress
+        self,
+        open_stream: OpenStream,
+        source: Node,
+        name: str,
+        staged: Import,
+        progress: Progress,
+        *,
+        fallback: str,
     ) -> None:
         self._open_stream, self._source, self._name = open_stream, source, name
-        self._staged, self._progress = staged, progress
+        self._staged, self._progress, self.fallback = staged, progress, fallback
 
     async def precopy(self) -> None:
         pass

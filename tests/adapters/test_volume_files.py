@@ -71,7 +71,8 @@ def describe(root: Path) -> dict[str, object]:
     return found
 
 
-async def test_round_trip_keeps_content_and_metadata(source: Path, target: Path) -> None:
+def fill(source: Path) -> None:
+    """Create files of every type, with every kind of metadata."""
     (source / "dir").mkdir()
     for name in ("dir/data", "program", os.fsdecode(b"-not\nutf8 \xff: Cannot be"), "long" * 60):
         (source / name).write_bytes(os.urandom(MAX_CHUNK_BYTES + 1))
@@ -90,8 +91,10 @@ async def test_round_trip_keeps_content_and_metadata(source: Path, target: Path)
         os.setxattr(source / name, "user.note", b"\0binary\n")
     os.setxattr(source / "program", "security.capability", CAP_NET_BIND_SERVICE)
 
-    await files.extract(files.archive(source), target)
 
+async def test_round_trip_keeps_content_and_metadata(source: Path, target: Path) -> None:
+    fill(source)
+    await files.extract(files.archive(source), target)
     assert describe(target) == describe(source)
     assert (target / "hard").samefile(target / "dir/data")
     assert 1 << 20 < await files.disk_usage(target) < 2 << 20, "the sparse file has its hole"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import tarfile
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -10,11 +11,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 from swarmpy.adapters.volumes import EngineVolumes
-from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.model.streams.volumes import ImportParams, Pass
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import Engine, EngineError, VolumeError, Volumes
 from swarmpy.sim.fakes.volumes import SimVolumes, VolumeStorage
 from tests.contracts.engines import SimHarness
+from tests.contracts.links import link_pair
 
 
 class Host:
@@ -60,8 +62,8 @@ async def put(volumes: Volumes, file: str, *, overwrite: bool = False) -> None:
         await staged.commit(ImportParams(name="data", labels={"team": "a"}, overwrite=overwrite))
 
 
-async def files_in(volumes: Volumes) -> list[str]:
-    [volume] = await volumes.find("data")
+async def files_in(volumes: Volumes, name: str = "data") -> list[str]:
+    [volume] = await volumes.find(name)
     data = b"".join([chunk async for chunk in volumes.archive(volume)])
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         return [entry.name.removeprefix("./") for entry in tar if entry.isfile()]
@@ -82,6 +84,28 @@ def test_import_replace_and_remove(host: Host) -> None:
         assert await files_in(volumes) == ["second"]
         await volumes.remove("data")
         assert host.stored() == 0
+
+    host.run(scenario)
+
+
+def test_incremental_copy_changes_its_basis_only_in_the_commit(host: Host) -> None:
+    async def scenario(volumes: Volumes) -> None:
+        async with volumes.stage(0) as staged:
+            await staged.extract(archive_of("old"))
+            await staged.commit(ImportParams(name="copy"))
+        await put(volumes, "first")
+        [source], [basis] = await volumes.find("data"), await volumes.find("copy")
+        assert await volumes.check_incremental() == await volumes.check_incremental(source) == ""
+        async with volumes.stage(0) as staged:
+            for kind in Pass:
+                sender, receiver = link_pair()
+                receiving = staged.receive(receiver, kind, basis if kind is Pass.PRECOPY else None)
+                await asyncio.gather(volumes.send(source, sender, kind), receiving)
+                if kind is Pass.PRECOPY:
+                    await put(volumes, "second", overwrite=True)
+            assert await files_in(volumes, "copy") == ["old"]
+            await staged.commit(ImportParams(name="copy", overwrite=True))
+        assert (await files_in(volumes, "copy"), host.stored()) == (["second"], 2)
 
     host.run(scenario)
 

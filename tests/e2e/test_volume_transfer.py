@@ -75,6 +75,37 @@ def test_import_move_export_and_remove(cluster: Cluster, tmp_path: Path) -> None
     ]
 
 
+@pytest.mark.full
+def test_move_takes_the_last_write_with_and_without_rsync(cluster: Cluster) -> None:
+    """The task changes a file as it stops, and leaves its size and time as they were."""
+    script = """
+        cd /data; [ -e table ] || { head -c 4000000 /dev/urandom >table; touch -d 2020-01-01 table; }
+        stop() { head -c 9 /dev/urandom | dd of=table conv=notrunc; touch -d 2020-01-01 table; exit; }
+        trap stop TERM; while :; do date >>log; : >temporary; rm temporary; sleep 0.01; done
+    """
+    flags = ("--mount", "src=live,dst=/data", "--constraint", "node.role==worker")
+    cluster.create("live", *flags, "--volume-affinity", "required", command=("sh", "-c", script))
+
+    def digest(node: str) -> str:
+        return cluster.exec_on(node, "md5sum", "/var/lib/docker/volumes/live/_data/table").stdout
+
+    def move() -> None:
+        source = cluster.wait_running("live", 1)[0]["Node"]
+        target, before = "w2" if source == "w1" else "w1", digest(source)
+        cluster.swarmpy("volume", "move", "--overwrite", "live", "--to", target)
+        assert cluster.wait_running("live", 1)[0]["Node"] == target
+        assert digest(target) == digest(source) != before
+
+    move()
+    move()  # onto the old copy
+    with cluster.without_program("w1", "rsync"):
+        move()
+    cluster.swarmpy("service", "rm", "live")
+    remove = ("volume", "rm", "--force", "live", "--node")
+    wait_until(lambda: cluster.swarmpy(*remove, "w1", check=False).returncode == 0, 30, "w1 removes it")
+    wait_until(lambda: cluster.swarmpy(*remove, "w2", check=False).returncode == 0, 30, "w2 removes it")
+
+
 def deploy_redis(cluster: Cluster, directory: Path, *flags: str) -> str:
     """Run the host's Redis as a service that syncs every write, and return its node."""
     program = shutil.which("redis-check-rdb")  # the server, unless it is called by this name

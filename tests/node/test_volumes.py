@@ -154,6 +154,7 @@ def test_manager_that_lost_its_lease_cannot_commit() -> None:
 
     async def scenario() -> None:
         await db.deploy()
+        db.box(db.target).volumes.has_rsync = False  # so that the data is copied during the hold
         moving = db.move()
         await db.wait_for_message("data")
         others = [db.box(name).host for name in ("m1", "m2", "m3") if name != db.server]
@@ -175,6 +176,7 @@ def test_full_disk_ends_a_move_and_restarts_the_task() -> None:
     async def scenario() -> None:
         await db.deploy()
         storage, moving = db.box(db.target).volumes, db.move()
+        storage.has_rsync = False  # so that the data is copied during the hold
         await db.wait_for_message("data")
         storage.free_bytes = MIB
         with pytest.raises(FailedPrecondition, match="No space left"):

@@ -1,4 +1,4 @@
-"""The `Volumes` port, on the Docker Engine's volume API and GNU tar."""
+"""The `Volumes` port, on the Docker Engine's volume API, GNU tar and rsync."""
 
 from swarmpy.adapters.volumes.engine import EngineVolumes
 

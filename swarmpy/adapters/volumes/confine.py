@@ -1,7 +1,8 @@
-"""Runs a system program with access to one directory: `confine.py ro|rw DIRECTORY PROGRAM [ARGUMENT...]`.
+"""Runs a system program with access to one directory: `confine.py ro|rw DIRECTORY BASIS PROGRAM [ARG...]`.
 
 The program gets a mount namespace and a root directory that hold only DIRECTORY, as its working directory,
-and the system's programs and libraries, read-only. No path or link leads anywhere else.
+/dev/null, and read-only the system's programs and libraries and the directory BASIS, unless that is "".
+No path or link leads anywhere else.
 
 This is a script that imports only the standard library, so that it starts quickly.
 """
@@ -13,7 +14,7 @@ import os
 import sys
 
 SYSTEM_DIRECTORIES = ("/usr", "/bin", "/lib", "/lib64")
-WORKING_DIRECTORY = "/volume"
+WORKING_DIRECTORY, BASIS_DIRECTORY = "/volume", "/basis"
 
 _CLONE_NEWNS = 0x20000
 _RDONLY, _NOSUID, _NODEV, _NOEXEC = 1, 2, 4, 8
@@ -37,7 +38,7 @@ def _bind(source: str, target: str, flags: int) -> None:
     _mount("", target, _BIND | _REMOUNT | _NOSUID | _NODEV | flags)
 
 
-def confine(directory: str, *, writable: bool) -> None:
+def confine(directory: str, basis: str, *, writable: bool) -> None:
     """Confine this process to `directory`. Raises OSError."""
     _check(_libc.unshare(_CLONE_NEWNS), "unshare")
     _mount("", "/", _RECURSIVE | _SLAVE)  # the host's unmounts still propagate here, and nothing goes back
@@ -45,6 +46,11 @@ def confine(directory: str, *, writable: bool) -> None:
     root = directory
     _mount("tmpfs", root, _NOSUID | _NODEV, b"tmpfs")
     _bind(".", root + WORKING_DIRECTORY, _NOEXEC | (0 if writable else _RDONLY))
+    if basis:
+        _bind(basis, root + BASIS_DIRECTORY, _NOEXEC | _RDONLY)
+    os.mkdir(root + "/dev")
+    os.mknod(root + os.devnull)
+    _mount(os.devnull, root + os.devnull, _BIND)
     for path in SYSTEM_DIRECTORIES:
         if os.path.isdir(path):
             _bind(path, root + path, _RDONLY)
@@ -53,11 +59,11 @@ def confine(directory: str, *, writable: bool) -> None:
     os.chdir(WORKING_DIRECTORY)
 
 
-def main(access: str, directory: str, *command: str) -> None:
+def main(access: str, directory: str, basis: str, *command: str) -> None:
     """Replace this process with the confined command."""
     try:
         os.nice(max(0, -os.nice(0)))  # bulk work must not inherit the daemon's raised priority
-        confine(os.path.realpath(directory), writable=access == "rw")
+        confine(os.path.realpath(directory), basis, writable=access == "rw")
         os.execv(command[0], [os.path.basename(command[0]), *command[1:]])  # noqa: S606  a fixed program
     except OSError as error:
         sys.exit(f"cannot run {command[0]} confined to {directory}: {error}")

@@ -19,16 +19,18 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume, VolumeContainer
+from swarmpy.adapters.volumes import files, rsync
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.ports import EngineError, StagedVolume, VolumeError
+from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
 
 logger = logging.getLogger(__name__)
 
 STAGING_LABEL = "io.swarmpy.staging"
 CLEANUP_TIMEOUT = 10.0
 """Seconds for which the removal of a staging volume may delay an error report or the daemon's shutdown."""
+RESERVED_BYTES = 128 << 20
+"""Disk space that staging leaves free for the node's tasks and its Raft log."""
 
 
 @contextmanager
@@ -37,6 +39,16 @@ def _volume_errors(action: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise VolumeError(f"cannot {action}: {error.strerror}") from error
+
+
+def _check_room(directory: Path, size: int) -> None:
+    with _volume_errors("access the Engine's volume directory"):
+        free = shutil.disk_usage(directory).free
+    if free < size + RESERVED_BYTES:
+        raise VolumeError(
+            f"the disk has {free >> 20:,} MiB free, too little for another {-(-size >> 20):,} MiB of the "
+            f"volume and a reserve of {RESERVED_BYTES >> 20} MiB: free some space"
+        )
 
 
 async def _create(
@@ -54,7 +66,15 @@ class _Staging:
         self._client, self._directory = client, directory
 
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
-        await files.extract(archive, self._directory)
+        async def while_there_is_room() -> AsyncIterator[bytes]:
+            async for data in archive:
+                _check_room(self._directory, len(data))
+                yield data
+
+        await files.extract(while_there_is_room(), self._directory)
+
+    async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
+        await rsync.receive(self._directory, link, kind, Path(basis.mountpoint) if basis else None)
 
     async def commit(self, target: ImportParams) -> None:
         path = await _create(self._client, target.name, target.labels, target.options)
@@ -125,6 +145,14 @@ class EngineVolumes:
         """Yield the volume's files as a tar archive."""
         return files.archive(Path(volume.mountpoint))
 
+    async def check_incremental(self, source: LocalVolume | None = None) -> str:
+        """Return why this node cannot take part in an incremental copy, or ""."""
+        return await rsync.check(Path(source.mountpoint) if source else None)
+
+    async def send(self, volume: LocalVolume, link: CopyLink, kind: Pass) -> None:
+        """Run the source's end of a pass of an incremental copy."""
+        await rsync.send(Path(volume.mountpoint), link, kind)
+
     @asynccontextmanager
     async def stage(self, size: int) -> AsyncIterator[StagedVolume]:
         """Create a staging volume, and remove it after the block with whatever it then holds."""
@@ -132,12 +160,7 @@ class EngineVolumes:
         self._staging.add(name)
         try:
             directory = await _create(self._client, name, {STAGING_LABEL: ""}, {})
-            with _volume_errors("access the Engine's volume directory"):
-                free = shutil.disk_usage(directory).free
-            if free < size:
-                raise VolumeError(
-                    f"the volume needs {size >> 20:,} MiB and the disk has {free >> 20:,}: free some space"
-                )
+            _check_room(directory, size)
             yield _Staging(self._client, directory)
         finally:
             self._staging.discard(name)

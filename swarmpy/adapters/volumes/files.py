@@ -9,13 +9,10 @@ import asyncio
 import ctypes
 import os
 import re
-import shutil
-import sys
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from swarmpy.adapters.volumes import confine
+from swarmpy.adapters.volumes.process import run
 from swarmpy.ports import MAX_CHUNK_BYTES, VolumeError
 
 _COMMON = (
@@ -31,104 +28,13 @@ _FAILURE = re.compile(rb": (Cannot|Wrote only) ")
 """Marks a failure to process a file. tar would carry on, and for an extended attribute even exit with 0."""
 _TAR_ADVICE = re.compile(r"\. Use \S+ option")
 """tar's advice for a compressed archive, which names an option that swarmpy does not have."""
-_HINTS = {
-    "changed as we read|removed before we read|shrank by": "use --stop for a volume that is being written to",
-    "Wrote only|No space left": "the disk is full: free some space",
-    "is compressed": "decompress it first",
-    "unrecognized option": "install GNU tar 1.27 or later",
-}
-"""Advice for errors, by pattern."""
-_MAX_MESSAGE_BYTES = 600
-_PATH = "/usr/local/bin:/usr/bin:/bin"
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class _Child:
-    """A child process with pipes, whose error output is collected."""
-
-    def __init__(self, process: asyncio.subprocess.Process, *, strict: bool) -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._process, self._strict = process, strict
-        self.stdin, self.stdout = process.stdin, process.stdout
-        self._errors, self._failed = b"", False
-        self._collector = asyncio.create_task(self._collect_errors())
-
-    async def _collect_errors(self) -> None:
-        assert self._process.stderr is not None
-        while data := await self._process.stderr.read(MAX_CHUNK_BYTES):
-            if not self._failed:
-                text = self._errors + data
-                self._errors = text[-_MAX_MESSAGE_BYTES:]
-                if self._strict and _FAILURE.search(text):
-                    self._failed = True
-                    self._kill()
-
-    def _kill(self) -> None:
-        with suppress(ProcessLookupError):
-            self._process.kill()
-
-    async def write(self, data: bytes) -> bool:
-        """Write to the process, and return whether it is still reading."""
-        if self.stdin.is_closing():
-            return False
-        with suppress(ConnectionError):
-            self.stdin.write(data)
-            await self.stdin.drain()
-            return True
-        return False
-
-    async def failure(self) -> str:
-        """Wait for the process to exit, and return its error message, or "" if it succeeded."""
-        status = await self._process.wait()
-        await asyncio.wait([self._collector])
-        if not (status or self._failed):
-            return ""
-        text = _TAR_ADVICE.sub("", self._errors.decode(errors="replace"))
-        lines = [
-            line
-            for line in dict.fromkeys(text.splitlines())
-            if not re.search("Exiting with failure|exiting now", line)
-        ]
-        hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, "".join(lines))]
-        return "; ".join(lines + hints) or f"exit status {status}"
-
-    async def close(self) -> None:
-        """Kill the process if it is still running, and wait until it is gone."""
-        self._kill()
-        self.stdin.close()
-        while await self.stdout.read(MAX_CHUNK_BYTES):  # `wait` also waits for the pipes to close
-            pass
-        await self.failure()
-
-
-@asynccontextmanager
-async def _run(
-    directory: Path, program: str, *arguments: str, writable: bool = False, strict: bool = True
-) -> AsyncIterator[_Child]:
-    """Run `program` confined to `directory`. With `strict`, its first failure with a file ends it."""
-    path = shutil.which(program, path=_PATH)
-    if path is None:
-        raise VolumeError(f"{program} is not installed: install GNU tar and coreutils")
-    pipe, access = asyncio.subprocess.PIPE, "rw" if writable else "ro"
-    try:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-I", "-S", confine.__file__, access, directory, path, *arguments,
-            stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}, limit=MAX_CHUNK_BYTES,
-        )  # fmt: skip
-    except OSError as error:
-        raise VolumeError(f"cannot start {program}: {error}") from error
-    child = _Child(process, strict=strict)
-    try:
-        yield child
-    finally:
-        await child.close()
-
-
 async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
     """Yield the directory's content as a tar archive. Raises VolumeError, possibly after the last chunk."""
-    async with _run(directory, "tar", *_CREATE) as tar:
+    async with run(directory, "tar", *_CREATE, fatal=_FAILURE) as tar:
         while data := await tar.stdout.read(MAX_CHUNK_BYTES):
             yield data
         if failure := await tar.failure():
@@ -138,7 +44,7 @@ async def archive(directory: Path) -> AsyncGenerator[bytes, None]:
 async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
     """Extract a tar archive into `directory` and flush it to disk. Raises VolumeError."""
     size = data_end = 0
-    async with _run(directory, "tar", *_EXTRACT, writable=True) as tar:
+    async with run(directory, "tar", *_EXTRACT, writable=True, fatal=_FAILURE) as tar:
         async for data in chunks:
             size += len(data)
             if data != bytes(len(data)):
@@ -148,8 +54,13 @@ async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
         tar.stdin.close()
         output = await tar.stdout.read()
         if failure := await tar.failure():
-            raise VolumeError(f"cannot extract the archive: {failure}")
+            raise VolumeError(f"cannot extract the archive: {_TAR_ADVICE.sub('', failure)}")
     _check_complete(output, data_end)
+    await flush(directory)
+
+
+async def flush(directory: Path) -> None:
+    """Wait until the directory's files are on disk. Raises VolumeError."""
     try:
         await asyncio.to_thread(_sync_file_system, directory)
     except OSError as error:
@@ -170,9 +81,10 @@ def _check_complete(output: bytes, data_end: int) -> None:
     raise VolumeError(f"cannot extract the archive: {problem}")
 
 
-async def disk_usage(directory: Path) -> int:
-    """Return the bytes of disk space that the directory uses. Raises VolumeError."""
-    async with _run(directory, "du", "--summarize", "--block-size=1", ".", strict=False) as du:
+async def disk_usage(directory: Path, *, apparent: bool = False) -> int:
+    """Return the bytes of disk space that the directory uses, or its files' lengths. Raises VolumeError."""
+    unit = "--bytes" if apparent else "--block-size=1"
+    async with run(directory, "du", "--summarize", unit, ".") as du:
         total = (await du.stdout.read()).partition(b"\t")[0]
         if not total.isdigit():  # du also fails if a file vanishes meanwhile, but still prints the total
             raise VolumeError(f"cannot measure the volume: {await du.failure()}")

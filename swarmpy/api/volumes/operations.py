@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import Any
 
 from swarmpy.api.volumes import catalog
@@ -65,7 +65,7 @@ class VolumeOperations:
             # The target makes its checks before any task is stopped.
             copies, occupied = {}, []
             for item in volumes:
-                progress = await stack.enter_async_context(self._reporting(item))
+                progress = stack.enter_context(self._reporting(item))
                 opening = open_copy(
                     self._control.open_stream, source, target, item, overwrite=overwrite, progress=progress
                 )
@@ -125,7 +125,7 @@ class VolumeOperations:
                 warning = f"volume {name} is in use, so the archive may be inconsistent; --stop prevents that"
                 await self._emit({"warning": warning})
             await self._say(f"Exporting volume {name} from {node.hostname}")
-            async with self._reporting(volume) as progress:
+            with self._reporting(volume) as progress:
                 params = vs.VolumeParams(name=name, idle=stop)
                 await read_archive(self._control.open_stream, node, params, write_delayed, progress)
             if lease is not None:
@@ -180,8 +180,8 @@ class VolumeOperations:
         await stack.enter_async_context(lease.held())
         return len(running)
 
-    @asynccontextmanager
-    async def _reporting(self, volume: vs.LocalVolume) -> AsyncIterator[Progress]:
+    @contextmanager
+    def _reporting(self, volume: vs.LocalVolume) -> Iterator[Progress]:
         """Emit the byte counts that the block reports, at most one per `PROGRESS_INTERVAL`."""
         counts = deque[int](maxlen=1)
 
@@ -189,14 +189,14 @@ class VolumeOperations:
             while True:
                 await asyncio.sleep(PROGRESS_INTERVAL)
                 if counts:
-                    await self._emit({"volume": volume.name, "bytes": counts.pop(), "total": volume.size})
+                    with suppress(ConnectionError):  # the block learns of that itself
+                        await self._emit({"volume": volume.name, "bytes": counts.pop(), "total": volume.size})
 
         reporter = asyncio.create_task(report(), name="volume-progress")
         try:
             yield counts.append
         finally:
             reporter.cancel()
-            await asyncio.gather(reporter, return_exceptions=True)
 
     async def _wait_running(self, names: tuple[str, ...], node: Node, count: int) -> None:
         if not count:

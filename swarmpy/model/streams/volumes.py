@@ -7,11 +7,20 @@
 | `EXPORT` | `VolumeParams` | < `data`, repeatedly; < `end` with a `Checksum` |
 | `IMPORT` | `ImportParams` | < `ready`; > `data`, repeatedly; > `end` with a `Checksum`; < `staged`; |
 | | | > `commit`; < `end` |
+| `SEND` | `VolumeParams` | < `ready`; for each pass: > `pass`; <> `data`; < `passed` |
+| `RECEIVE` | `ImportParams` | < `ready`; for each pass: > `pass`; <> `data`, < `bytes`; < `passed`; |
+| | | after the last: < `staged`; > `commit`; < `end` |
 
-An import that ends before `commit` changes nothing.
+An `IMPORT` or `RECEIVE` that ends before `commit` changes nothing.
+
+`SEND` and `RECEIVE` are the ends of an incremental copy. The manager names a `Pass`, and relays `data` both
+ways until each end has sent an empty one. A node that cannot take part, like any on 0.2.0, answers with
+Unimplemented instead of `ready`.
 """
 
 from __future__ import annotations
+
+from enum import StrEnum
 
 import google_crc32c
 import msgspec
@@ -19,6 +28,18 @@ import msgspec
 from swarmpy.model.errors import FailedPrecondition
 
 LIST, REMOVE, EXPORT, IMPORT = "volume.list", "volume.remove", "volume.export", "volume.import"
+SEND, RECEIVE = "volume.send", "volume.receive"
+
+
+class Pass(StrEnum):
+    """The passes of an incremental copy, in their order."""
+
+    PRECOPY = "precopy"
+    """Copies the files with a new size or time while the source is in use. It runs any number of times."""
+    DIFFERENCE = "difference"
+    """Does the same once the source is idle."""
+    VERIFY = "verify"
+    """Compares all content and copies what differs, since a write through mmap may leave no new time."""
 
 
 class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,20 +1,35 @@
-"""Simulated `ports.Volumes`. A volume's content is one byte string, which is also its archive."""
+"""Simulated `ports.Volumes`. A volume's content is one byte string, which is also its archive.
+
+In a pass of an incremental copy, the target sends a checksum of each block that it has, and the source
+answers with each block, or with a mark if the checksum matches.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume, VolumeContainer
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.ports import MAX_CHUNK_BYTES, EngineError, StagedVolume, VolumeError
+from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 BYTES_PER_SECOND = 1 << 20
-"""The speed at which volumes are read."""
+"""The speed at which volumes are transferred."""
+BLOCK_BYTES = 1 << 16
+_SAME, _NEW, _END = b"=", b"+", b"."
+
+
+def _blocks(content: bytes) -> list[bytes]:
+    return [content[start : start + BLOCK_BYTES] for start in range(0, len(content), BLOCK_BYTES)]
+
+
+def _digest(block: bytes) -> bytes:
+    return hashlib.sha256(block).digest()
 
 
 def mounted_volumes(container: Container) -> list[str]:
@@ -32,6 +47,7 @@ class VolumeStorage:
     options: dict[str, dict[str, str]] = field(default_factory=dict)
     staging: list[_Staging] = field(default_factory=list)
     free_bytes: int = 1 << 40
+    has_rsync: bool = True
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +61,20 @@ class _Staging:
             self.data += chunk
             if len(self.data) > self.storage.free_bytes:
                 raise VolumeError("cannot extract the archive: No space left on device")
+
+    async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
+        old = _blocks(self.storage.content.get(basis.name, b"") if basis else self.data)
+        for block in old:
+            await link.write(_digest(block))
+        await link.write(_END)
+        new: list[bytes] = []
+        while data := await link.read():
+            new.append(old[len(new)] if data == _SAME else data.removeprefix(_NEW))
+            link.report((len(new) - 1) * BLOCK_BYTES + len(new[-1]))
+        await link.write(b"")
+        self.data = b"".join(new)
+        if len(self.data) > self.storage.free_bytes:
+            raise VolumeError("cannot write the copy: No space left on device")
 
     async def commit(self, target: ImportParams) -> None:
         name = target.name
@@ -114,6 +144,24 @@ class SimVolumes:
             chunk = content[start : start + MAX_CHUNK_BYTES]
             await asyncio.sleep(len(chunk) / BYTES_PER_SECOND)
             yield chunk
+
+    async def check_incremental(self, source: LocalVolume | None = None) -> str:
+        """Return why this machine cannot take part in an incremental copy, or ""."""
+        return "" if self._storage.has_rsync else "rsync is not installed"
+
+    async def send(self, volume: LocalVolume, link: CopyLink, kind: Pass) -> None:
+        """Send the blocks that the target lacks at `BYTES_PER_SECOND`."""
+        digests = []
+        while (digest := await link.read()) != _END:
+            digests.append(digest)
+        for index, block in enumerate(_blocks(self._storage.content.get(volume.name, b""))):
+            if digests[index : index + 1] == [_digest(block)]:
+                await link.write(_SAME)
+            else:
+                await asyncio.sleep(len(block) / BYTES_PER_SECOND)
+                await link.write(_NEW + block)
+        await link.write(b"")
+        await link.read()
 
     @asynccontextmanager
     async def stage(self, size: int) -> AsyncIterator[StagedVolume]:

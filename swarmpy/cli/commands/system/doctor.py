@@ -17,6 +17,7 @@ from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, SHUTDOWN_UNIT, STATE_DIR, UNIT, engine_config
+from swarmpy.model import rsync
 
 ENGINE_HOST = "unix:///var/run/docker.sock"
 
@@ -117,6 +118,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         missing_modules=probe.missing_modules(),
         libnftables=probe.has_libnftables(),
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
+        rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
         engine=engine,
         engine_error=engine_error,
         engine_config_error="" if other_daemon else _engine_config_error(),
