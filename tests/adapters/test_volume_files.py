@@ -110,6 +110,21 @@ async def test_archives_are_ordinary_tar(source: Path, target: Path) -> None:
     assert (target / "file").read_text() == "theirs"
 
 
+async def test_attributes_of_other_systems_are_skipped(target: Path) -> None:
+    buffer, entry = io.BytesIO(), tarfile.TarInfo("caf\u00e9")
+    entry.pax_headers = {  # as macOS writes them
+        "LIBARCHIVE.xattr.com.apple.provenance": "AQIA",
+        "SCHILY.xattr.com.apple.provenance": "\x01\x02\x00",
+        "SCHILY.xattr.com.docker.grpcfuse.ownership": "{}",
+        "SCHILY.xattr.user.note": "kept",
+        "SCHILY.fflags": "hidden",
+    }
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        tar.addfile(entry)
+    await files.extract(chunks(buffer.getvalue()), target)
+    assert os.listxattr(target / entry.name) == ["user.note"]
+
+
 async def test_archive_cannot_write_outside(source: Path, target: Path) -> None:
     """`source` stands for everything outside the volume."""
     victim = source / "file"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import shutil
@@ -43,16 +44,19 @@ def test_import_move_export_and_remove(cluster: Cluster, tmp_path: Path) -> None
 
     content, archive, cut, out = (
         os.urandom(3 << 20),
-        tmp_path / "in.tar",
+        tmp_path / "in",
         tmp_path / "cut.tar",
         tmp_path / "out",
     )
     (tmp_path / "file").write_bytes(content)
-    subprocess.run(["tar", "-C", tmp_path, "-cf", archive, "file"], check=True)
-    cut.write_bytes(archive.read_bytes()[: 512 + len(content)])
+    subprocess.run(["tar", "-C", tmp_path, "-czf", archive, "file"], check=True)
+    cut.write_bytes(gzip.decompress(archive.read_bytes())[: 512 + len(content)])
     out.mkdir()
 
     assert "truncated" in fails("import", "--node", "w1", "files", str(cut))
+    os.truncate(cut, 1 << 43)
+    assert "free some space" in fails("import", "--node", "w1", "files", str(cut))
+    cut.unlink()
     cluster.swarmpy("volume", "import", "--node", "w1", "files", str(archive), node="m2")
     assert "--overwrite" in fails("import", "files", str(archive))
     cluster.swarmpy("volume", "move", "files", "--to", "w2", node="m3")
@@ -61,9 +65,9 @@ def test_import_move_export_and_remove(cluster: Cluster, tmp_path: Path) -> None
     assert rows["w2"]["Size"].startswith("3.0")
 
     assert "not found" in fails("export", "--node", "m1", "files", str(out / "failed.tar"))
-    cluster.swarmpy("volume", "export", "files", str(out / "files.tar"))
-    assert os.listdir(out) == ["files.tar"]
-    with tarfile.open(out / "files.tar") as tar:
+    cluster.swarmpy("volume", "export", "files", str(out / "files.tar.gz"))
+    assert os.listdir(out) == ["files.tar.gz"]
+    with tarfile.open(out / "files.tar.gz", "r:gz") as tar:
         assert tar.extractfile("./file").read() == content
 
     assert "several nodes (w1, w2)" in fails("rm", "files")

@@ -58,7 +58,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import codec, messages
+from swarmpy.model import codec, compression, messages
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -837,6 +837,17 @@ def task_archives(case: tuple[list[tuple[str, bytes, str]], bool]) -> None:
             task_archive.extract(io.BytesIO(data), f"{parent}/target", strip=int(case[1]), warn=str)
         assert {path.name for path in parent.iterdir()} <= {"kept", "target"}
         assert ((parent / "kept").read_text(), (parent / "kept").stat().st_nlink) == ("kept", 1)
+
+
+@target(st.tuples(st.sampled_from(compression.FORMATS), st.integers(0, 200), st.binary(max_size=40)))
+def compressed_archives(case: tuple[compression.Format, int, bytes]) -> None:
+    """Damage is a ValueError, and no chunk is larger than the limit."""
+    kind, offset, noise = case
+    compressor, decompressor = kind.new_compressor(kind.load()), compression.Decompressor()
+    data = compressor.compress(b"tar" * 100_000) + compressor.flush()
+    with suppress(ValueError):
+        for part in (data[:offset] + noise + data[offset + len(noise) :], b""):
+            assert all(0 < len(chunk) <= compression.CHUNK_BYTES for chunk in decompressor.feed(part))
 
 
 @target(

@@ -16,11 +16,19 @@ from swarmpy.adapters.volumes.process import run
 from swarmpy.ports import MAX_CHUNK_BYTES, VolumeError
 
 _COMMON = (
-    "--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--blocking-factor=128",
+    "--file=-", "--numeric-owner", "--xattrs", "--blocking-factor=128",
     "--warning=no-timestamp", "--warning=no-unknown-keyword", "--warning=no-file-ignored",
 )  # fmt: skip
-_CREATE = ("--create", *_COMMON, "--format=posix", "--sparse", "--pax-option=delete=atime,delete=ctime", ".")
-_EXTRACT = ("--extract", *_COMMON, "--same-owner", "--same-permissions", "--block-number")
+_CREATE = (
+    "--create", *_COMMON, "--xattrs-include=*", "--format=posix", "--sparse",
+    "--pax-option=delete=atime,delete=ctime", ".",
+)  # fmt: skip
+_XATTR_NAMESPACES = ("user", "trusted", "security", "system", "btrfs")
+"""Those of Linux. Other attributes, such as com.apple.* from macOS, cannot be stored and are skipped."""
+_EXTRACT = (
+    "--extract", *_COMMON, *(f"--xattrs-include={name}.*" for name in _XATTR_NAMESPACES),
+    "--same-owner", "--same-permissions", "--block-number",
+)  # fmt: skip
 _BLOCK_BYTES = 512
 _END_MARKER = re.compile(rb"block (\d+): \*\* Block of NULs \*\*")
 """What --block-number prints at a proper end. Otherwise tar accepts an archive cut off between two files."""

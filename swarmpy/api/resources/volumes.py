@@ -134,16 +134,18 @@ class VolumesApi:
         """Stream a volume as a tar archive, multiplexed with progress if the client accepts that."""
         output = _Output(request, MULTIPLEXED if MULTIPLEXED in request.headers.get("Accept", "") else TAR)
         name, stop = request.match_info["id"], strict_flag(request, "stop")
+        room = _byte_count(request, "free")
         async with output.reporting():
             node = await self._locate(request)
             await audit(request, "volume export started", volume=name, node=node.hostname)
-            await self._operations(output.emit).export(name, node, output.write, stop=stop)
+            await self._operations(output.emit).export(name, node, output.write, stop=stop, room=room)
         return output.response
 
     async def import_(self, request: web.Request) -> web.Response:
-        """Create or replace a volume from the tar archive in the body."""
+        """Create or replace a volume from the tar archive in the body, whose uncompressed size is ?size=."""
         name, stop = request.match_info["id"], strict_flag(request, "stop")
-        params = ImportParams(name=name, overwrite=strict_flag(request, "overwrite"))
+        size = _byte_count(request, "size") or request.content_length or 0
+        params = ImportParams(name=name, overwrite=strict_flag(request, "overwrite"), size=size)
         if not _NAME.fullmatch(name):
             raise HttpError(
                 400, f"invalid volume name {name!r}: use 2 to 255 characters of [a-zA-Z0-9][a-zA-Z0-9_.-]"
@@ -177,6 +179,12 @@ class VolumesApi:
 
 async def _discard(_event: dict[str, Any]) -> None:
     """Drop an event of an operation whose response is not streamed."""
+
+
+def _byte_count(request: web.Request, name: str) -> int | None:
+    if (text := request.query.get(name)) is not None and not re.fullmatch(r"[0-9]{1,18}", text):
+        raise HttpError(400, f"invalid parameter {name}: specify a number of bytes")
+    return None if text is None else int(text)
 
 
 def _record_on_lost_node(state: ClusterState, name: str, reference: str) -> Volume | None:

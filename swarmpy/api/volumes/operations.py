@@ -15,7 +15,8 @@ from typing import Any
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.lease import Lease
 from swarmpy.model.commands import ForgetVolume, RecordVolume, ReleaseVolume
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.compression import Decompressor
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
@@ -97,10 +98,17 @@ class VolumeOperations:
             names, target = moves[0][0], state.nodes[moves[0][1]]
             await self.move(names[0], source, target, draining=True)
 
-    async def export(self, name: str, node: Node, write: Write, *, stop: bool) -> None:
-        """Pass the volume's tar archive to `write`."""
+    async def export(
+        self, name: str, node: Node, write: Write, *, stop: bool, room: int | None = None
+    ) -> None:
+        """Pass the volume's tar archive to `write`, unless the volume is larger than `room` bytes."""
         volume, tail = await catalog.fetch(self._control, node, name), bytearray()
         vs.check_access(volume)
+        if room is not None and (size := volume.size or 0) > room:
+            raise FailedPrecondition(
+                f"volume {name} has {-(-size >> 20):,} MiB and the destination has {room >> 20:,} MiB free: "
+                "free some space, or export to a compressed file"
+            )
         state = await self._control.read_state()
         if stop:
             _check_can_restart(state, name, node)
@@ -135,7 +143,7 @@ class VolumeOperations:
     async def import_(
         self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
     ) -> None:
-        """Fill a volume from a tar archive. Tasks are stopped only after all of it has been staged."""
+        """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
         features.require(state := await self._control.read_state(), [features.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
@@ -143,7 +151,7 @@ class VolumeOperations:
                 staged = await stack.enter_async_context(open_import(self._control.open_stream, node, params))
             except AlreadyExists:
                 raise AlreadyExists(occupied_message(state, [params.name], node.id, draining=False)) from None
-            async for data in archive:
+            async for data in _decompressed(archive):
                 await staged.write(data)
             await staged.finish()
             _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
@@ -217,6 +225,18 @@ def _running_tasks(state: ClusterState, names: tuple[str, ...], node: Node) -> l
     """Return SERVICE.SLOT for each running task that mounts one of the node's volumes."""
     tasks = (task for name in names for task in tasks_using(state, name, node.id))
     return sorted({task.name.rpartition(".")[0] for task in tasks if task.status.state is TaskState.RUNNING})
+
+
+async def _decompressed(archive: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    decompressor, data = Decompressor(), None
+    while data != b"":
+        chunks = decompressor.feed(data := await anext(archive, b""))
+        try:
+            for chunk in chunks:
+                yield chunk
+                await asyncio.sleep(0)  # little input can be much work, which must not delay heartbeats
+        except ValueError as error:
+            raise InvalidArgument(f"cannot extract the archive: {error}") from None
 
 
 def _check_unused(state: ClusterState, name: str, node: Node, advice: str) -> None:

@@ -60,7 +60,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "export",
-            "Write a volume to a tar archive, or to stdout",
+            "Write a volume to stdout, or to a tar archive that is compressed as its name says",
             "swarmpy.cli.commands.volumes.transfer:export",
             args="VOLUME FILE|-",
             count=(2, 2),
@@ -69,7 +69,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "import",
-            "Create or replace a volume from a tar archive, or from stdin",
+            "Create or replace a volume from a plain or compressed tar archive, or from stdin",
             "swarmpy.cli.commands.volumes.transfer:import_",
             args="VOLUME FILE|-",
             count=(2, 2),

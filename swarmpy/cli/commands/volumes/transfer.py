@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
+import stat
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
+from itertools import chain
 from typing import BinaryIO
 
 from swarmpy.cli.commands.volumes.handlers import volume_path
 from swarmpy.cli.commands.volumes.progress import Progress
+from swarmpy.cli.format.human import format_bytes
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.frames import split_frames
+from swarmpy.model import compression
 
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 _ARCHIVE_FRAME = 1
@@ -54,19 +59,36 @@ def move_all(host: str, node_id: str) -> None:
     _follow(Client(host), f"/swarmpy/v1/nodes/{node_id}/move-volumes", {}, quiet=False)
 
 
+def _is_regular(file: BinaryIO) -> bool:
+    return stat.S_ISREG(os.fstat(file.fileno()).st_mode)
+
+
+def _free_space(file: BinaryIO) -> dict[str, str]:
+    """Return the parameter with which the daemon refuses an export that does not fit into the file."""
+    usage = shutil.disk_usage(file.fileno())
+    return {"free": str(usage.free)} if _is_regular(file) and usage.total else {}
+
+
 def export(parsed: ParsedArgs) -> int:
-    """Write a volume to a tar archive."""
+    """Write a volume to a tar archive, compressed as its name says."""
     name, destination = parsed.args
     path, headers = f"{volume_path(name)}/export", {"Accept": MULTIPLEXED}
+    try:
+        compressor = compression.compressor_for(destination)
+    except ValueError as error:
+        raise CommandError(f"cannot write {destination}: {error}") from None
     with open_output(destination) as file, Progress(quiet=parsed.get_bool("quiet")) as progress:
-        chunks = Client(parsed.host).stream(path, _query(parsed, "stop"), method="POST", headers=headers)
+        query = _query(parsed, "stop") | ({} if compressor or destination == "-" else _free_space(file))
+        chunks = Client(parsed.host).stream(path, query, method="POST", headers=headers)
         for kind, payload in split_frames(chunks):
             if kind == _ARCHIVE_FRAME:
-                file.write(payload)
+                file.write(compressor.compress(payload) if compressor else payload)
             else:
                 progress.handle(json.loads(payload))
         if not progress.done:
             raise CommandError(_INTERRUPTED)
+        if compressor:
+            file.write(compressor.flush())
     progress.say(f"Exported volume {name} to {'stdout' if destination == '-' else destination}")
     return 0
 
@@ -79,8 +101,26 @@ def _read(file: BinaryIO, name: str, progress: Progress) -> Iterator[bytes]:
         progress.count(name, size, total)
 
 
+def _measure(file: BinaryIO, source: str, progress: Progress) -> int:
+    """Return the uncompressed size of the rest of a regular file, and keep its position."""
+    start = file.tell()
+    compressed = compression.detect(file.read(compression.HEAD_BYTES))
+    file.seek(start)
+    if not compressed:
+        return os.fstat(file.fileno()).st_size - start
+    progress.say(f"Checking {source}")
+    decompressor, chunks = compression.Decompressor(), chain(_read(file, source, progress), [b""])
+    try:
+        size = sum(len(output) for data in chunks for output in decompressor.feed(data))
+    except ValueError as error:
+        raise CommandError(f"cannot extract {source}: {error}") from None
+    file.seek(start)
+    progress.say(f"Importing {format_bytes(size)}")
+    return size
+
+
 def import_(parsed: ParsedArgs) -> int:
-    """Create or replace a volume from a tar archive."""
+    """Create or replace a volume from a tar archive. The daemon decompresses it."""
     name, source = parsed.args
     if source == "-" and sys.stdin.isatty():
         raise CommandError("cannot read an archive from a terminal: redirect stdin, or name a file")
@@ -89,6 +129,8 @@ def import_(parsed: ParsedArgs) -> int:
         nullcontext(sys.stdin.buffer) if source == "-" else open(source, "rb") as file,
         Progress(quiet=parsed.get_bool("quiet")) as progress,
     ):
+        if _is_regular(file):
+            query["size"] = str(_measure(file, "stdin" if source == "-" else source, progress))
         reply = Client(parsed.host).upload(path, query, _read(file, name, progress), "application/x-tar")
         progress.say(f"Imported volume {name} on node {reply['node']['name']}")
     echo(name)
