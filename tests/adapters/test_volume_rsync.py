@@ -158,7 +158,7 @@ def change_at_random(root: Path, dice: random.Random) -> None:
     dice.choice(create + 4 * [lambda: path.write_bytes(dice.randbytes(dice.randrange(50_000)))])()
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "5"))))
+@pytest.mark.parametrize("seed", range(5))
 async def test_copy_equals_the_source_whatever_changed_between_passes(copy: Copy, seed: int) -> None:
     dice = random.Random(seed)
 

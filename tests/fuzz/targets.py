@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -839,12 +840,20 @@ def task_archives(case: tuple[list[tuple[str, bytes, str]], bool]) -> None:
         assert ((parent / "kept").read_text(), (parent / "kept").stat().st_nlink) == ("kept", 1)
 
 
-@target(st.tuples(st.sampled_from(compression.FORMATS), st.integers(0, 200), st.binary(max_size=40)))
-def compressed_archives(case: tuple[compression.Format, int, bytes]) -> None:
+@cache
+def _compressed(kind: compression.Format) -> bytes:
+    compressor = kind.new_compressor(kind.load())
+    return compressor.compress(b"tar" * 100_000) + compressor.flush()
+
+
+@target(
+    st.tuples(
+        st.sampled_from(compression.FORMATS).map(_compressed), st.integers(0, 200), st.binary(max_size=40)
+    )
+)
+def compressed_archives(case: tuple[bytes, int, bytes]) -> None:
     """Damage is a ValueError, and no chunk is larger than the limit."""
-    kind, offset, noise = case
-    compressor, decompressor = kind.new_compressor(kind.load()), compression.Decompressor()
-    data = compressor.compress(b"tar" * 100_000) + compressor.flush()
+    (data, offset, noise), decompressor = case, compression.Decompressor()
     with suppress(ValueError):
         for part in (data[:offset] + noise + data[offset + len(noise) :], b""):
             assert all(0 < len(chunk) <= compression.CHUNK_BYTES for chunk in decompressor.feed(part))
