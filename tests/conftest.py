@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 
 pytest_plugins = [
@@ -13,6 +14,9 @@ pytest_plugins = [
     "tests.plugins.prerequisites",
     "tests.plugins.scheduling",
 ]
+
+# Other users read files that tests write, such as an ssh server's /etc/passwd or a bind mount's content.
+os.umask(0o022)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored, and the processes that tests start would inherit that.
