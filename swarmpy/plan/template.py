@@ -115,6 +115,11 @@ def expand_container(spec: ContainerSpec, context: TemplateContext) -> Container
     return msgspec.structs.replace(expanded, hostname=expand_hostname(spec.hostname, context))
 
 
+def has_templates(spec: ContainerSpec) -> bool:
+    """Return whether any field is a template."""
+    return "{{" in spec.hostname or bool(_collect_templates(spec))
+
+
 def _collect_templates(spec: ContainerSpec) -> list[str]:
     """Return the templates in Env and Mounts."""
     texts: list[str] = []

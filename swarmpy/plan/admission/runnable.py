@@ -1,7 +1,8 @@
 """Validation of container specs that no Engine could run, so that they are rejected instead of retried.
 
 These rules hold on every Linux node, regardless of Engine version and plugins. Node-specific errors are
-reported when the task starts. Templated values (environment, hostname, mounts) are only known on the node.
+reported when the task starts. Templated values (environment, hostname, mounts) are left to `limits`, as is
+every new rule, which stored services may break.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan.admission import autoscale, cron, dependencies, images, placement, validate
+from swarmpy.plan.admission import autoscale, cron, dependencies, images, limits, placement, validate
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -46,6 +46,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     raw = normalise(parse_spec(command.spec), command.fallback_name)
     images.pin(state, raw)
     text, spec = _validate(state, raw)
+    limits.check(state, None, spec)
     placement.check_satisfiable(None, spec)
     dependencies.check(state, None, spec)
     existing = state.service_named(spec.name)
@@ -148,6 +149,7 @@ def apply_update(
     raw, text, spec = _read_update(state, service, command)
     if command.rollback not in {"", "none"}:
         raise InvalidArgument(f"unrecognized rollback option {command.rollback}")
+    limits.check(state, service, spec)
     placement.check_satisfiable(service, spec)
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))

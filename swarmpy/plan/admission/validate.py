@@ -187,7 +187,7 @@ def _check_container(container: ContainerSpec) -> None:
     _check_windows_options(container)
     _check_privileges(container.privileges)
     check_image(container.image)
-    _check_mounts(container.mounts)
+    check_mounts(container.mounts)
     _check_files(container)
     if container.healthcheck is not None:
         _check_healthcheck(container.healthcheck)
@@ -265,7 +265,8 @@ def check_image(image: str) -> None:
         raise InvalidArgument(f'ContainerSpec: "{image}" is not a valid repository/tag')
 
 
-def _check_mounts(mounts: Iterable[Mount]) -> None:
+def check_mounts(mounts: Iterable[Mount]) -> None:
+    """Raise InvalidArgument for a malformed or repeated mount."""
     targets: set[str] = set()
     for mount in mounts:
         if mount.target in targets:

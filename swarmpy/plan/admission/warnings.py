@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
+from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
@@ -52,6 +53,7 @@ def _lost_image_volumes(state: ClusterState, old: Service | None, new: Service) 
 CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
     label_warnings,
+    limit_warnings,
     placement_warnings,
     volume_warnings,
     _lost_image_volumes,

@@ -94,7 +94,7 @@ ADMITTED: list[dict[str, Any]] = [
     {"DNSConfig": {"Nameservers": ["10.0.0.1", "fd00::1"], "Search": [".", "a.b", "_tcp.x."],
                    "Options": ["ndots:2"]}},
     {"Hosts": ["10.0.0.1 a", "fd00::1 b", "host-gateway c", "10.0.0.2 d e"]},
-    {"Ulimits": [{"Name": "nofile", "Soft": 5, "Hard": -1}, {"Name": "core", "Soft": -1, "Hard": -1}]},
+    {"Ulimits": [{"Name": "memlock", "Soft": 5, "Hard": -1}, {"Name": "core", "Soft": -1, "Hard": -1}]},
     {"Env": ["A", "A=", "A=b=c", "with blank=1"]},
     {"Dir": "/srv"},
     {"Mounts": [{"Target": "/a", "Source": "vol-1.x"}, {"Target": "/b", "Source": "{{.Task.ID}}"},
