@@ -142,6 +142,24 @@ install_packages() {
     python=${python:-/usr/bin/python3}
 }
 
+# `stack deploy --build` works without buildx, so its absence stops nothing. It must come from the CLI's vendor.
+install_buildx() {
+    local package=docker-buildx
+    if docker buildx version >/dev/null 2>&1; then return 0; fi
+    case $(dpkg-query --search /usr/bin/docker 2>/dev/null) in
+    docker-ce-cli:*) package=docker-buildx-plugin ;;
+    docker.io:* | docker-cli:*) ;;
+    *) return 0 ;;
+    esac
+    # The simulation fails if the distribution lacks the package. Nothing that is installed may change.
+    local steps
+    if steps=$(LC_ALL=C apt-get install --simulate --no-install-recommends --no-remove "$package" 2>/dev/null) &&
+        ! grep -q '^Inst [^ ]* \[' <<<"$steps"; then
+        (apt_install "$package") && return 0
+    fi
+    say "Going on without $package: builds will use the Engine's classic builder"
+}
+
 # ---------------------------------------------------------------- the program
 
 clone() {
@@ -239,6 +257,7 @@ main() {
     work=$(mktemp -d)
     trap 'rm -rf "$work" /run/swarmpy-install.lock' EXIT
     install_packages 9>&-
+    install_buildx 9>&-
     stage_source
     release=$RELEASES/$(source_digest)
     build_release

@@ -49,6 +49,8 @@ class Observed:
     libnftables: bool = True
     gnu_tar: bool = True
     rsync: bool = True
+    buildx: bool | None = None
+    """Whether the docker CLI has its buildx plugin. None if that was not checked."""
     engine: Json | None = None
     """The Engine's own /info, or None with `engine_error`."""
     engine_error: str = ""
@@ -81,6 +83,7 @@ def findings(seen: Observed) -> list[Finding]:
         _kernel,
         _tar,
         _rsync,
+        _builder,
         _ports,
         _disk,
         _clock,
@@ -194,6 +197,15 @@ def _rsync(seen: Observed) -> Iterator[Finding]:
     if not seen.rsync:
         message = f"{rsync.REQUIREMENT} is not installed, so tasks are down for all of a volume's move"
         yield Finding("rsync", "warning", message, "Install the package rsync.")
+
+
+def _builder(seen: Observed) -> Iterator[Finding]:
+    """Not a warning: many clusters build nothing, and some distributions have no buildx."""
+    if seen.buildx is not None and seen.node.get("manager"):
+        classic = "the classic builder; install docker-buildx for BuildKit, as in Docker Compose"
+        yield Finding(
+            "builder", "ok", f"`stack deploy --build` uses {'BuildKit' if seen.buildx else classic}"
+        )
 
 
 def _ports(seen: Observed) -> Iterator[Finding]:

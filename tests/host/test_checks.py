@@ -140,3 +140,9 @@ def test_real_ports_are_detected_and_probed() -> None:
 def test_a_daemon_without_the_shutdown_unit_gets_a_warning() -> None:
     [added] = set(findings(replace(NOT_IN_CLUSTER, lacks_shutdown_unit=True))) - set(findings(NOT_IN_CLUSTER))
     assert (added.check, added.status, added.fix) == ("shutdown", "warning", "Run `swarmpy install`.")
+
+
+@pytest.mark.parametrize(("buildx", "builder"), [(True, "uses BuildKit"), (False, "install docker-buildx")])
+def test_a_manager_reports_its_builder(buildx: bool, builder: str) -> None:
+    (finding,) = (one for one in findings(replace(manager(), buildx=buildx)) if one.check == "builder")
+    assert (finding.status, builder in finding.message) == ("ok", True)

@@ -158,3 +158,21 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
         "not root",
         *(source / "tests" / folder for folder in folders),
     )
+
+
+@pytest.mark.parametrize(
+    ("owner", "simulation", "installed"),
+    [
+        ("docker-cli", "echo 'Inst docker-buildx (0.13 [amd64])'", ["docker-buildx"]),
+        ("docker-ce-cli", "true", ["docker-buildx-plugin"]),
+        ("docker.io", "return 100", []),
+        ("docker.io", "echo 'Inst docker.io [24.0] (26.1 [amd64])'", []),
+        ("podman-docker", "true", []),
+    ],
+)
+def test_buildx_is_installed_where_it_is_packaged(owner: str, simulation: str, installed: list[str]) -> None:
+    script = f"""source "{INSTALL}"
+        docker() {{ false; }}; dpkg-query() {{ echo {owner}: /usr/bin/docker; }}; apt-get() {{ {simulation}; }}
+        say() {{ :; }}; apt_install() {{ echo "$@"; exit 1; }}
+        install_buildx"""
+    assert subprocess.check_output(["bash", "-c", script], text=True).split() == installed

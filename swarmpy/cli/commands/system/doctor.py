@@ -119,6 +119,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         libnftables=probe.has_libnftables(),
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
+        buildx=probe.output("docker", "buildx", "version") is not None,
         engine=engine,
         engine_error=engine_error,
         engine_config_error="" if other_daemon else _engine_config_error(),
