@@ -1,7 +1,7 @@
-"""Registry credentials for --with-registry-auth, looked up with the Docker SDK.
+"""Registry credentials for --with-registry-auth and for builds, looked up with the Docker SDK.
 
 The sources are, in Docker's order: $DOCKER_AUTH_CONFIG, the registry's credential helper or the default
-credential store, and `auths` in config.json. The SDK is slow to import, so only that flag loads it.
+credential store, and `auths` in config.json. The SDK is slow to import, so only those load it.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ import base64
 import json
 import os
 import warnings
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from docker import auth, credentials, errors
+from docker.utils.proxy import ProxyConfig
 
 from swarmpy.cli.parser.definitions import CommandError
 
@@ -24,8 +26,70 @@ _FIELDS = ("username", "password", "identitytoken", "registrytoken")
 
 def auth_header(image: str) -> str:
     """Return X-Registry-Auth for `image`. Raises CommandError if a source is malformed or a helper fails."""
-    registry = auth.resolve_index_name(auth.split_repo_name(image)[0])
-    path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
+    login = _login(auth.resolve_index_name(auth.split_repo_name(image)[0]))
+    return base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
+
+
+def all_logins() -> tuple[dict[str, dict[str, str]], list[str]]:
+    """Return the credentials of all registries by address, and the errors of those that cannot be read.
+
+    As in Docker, such an error does not stop a build, which may need no registry at all.
+    """
+    registries: set[str] = set()
+    problems: list[str] = []
+    path = _config_path()
+    for source in (f"${AUTH_CONFIG_ENV}", path):
+        try:
+            text = _read_config() if source is path else os.environ.get(AUTH_CONFIG_ENV)
+            config = _auth_sections(json.loads(text or "{}"))
+            registries.update(config.get("auths", ()), config.get("credHelpers", ()))
+            registries.update(_stored_registries(config["credsStore"]) if config.get("credsStore") else ())
+        except (OSError, ValueError, RecursionError) as error:
+            problems.append(f"cannot read the registry credentials in {source}: {error}")
+    logins = {}
+    for registry in sorted(set(map(auth.resolve_index_name, registries))):
+        try:
+            if login := _login(registry):
+                logins[login["serveraddress"]] = login
+        except CommandError as error:
+            problems.append(error.message)
+    return logins, list(dict.fromkeys(problems))
+
+
+def proxy_variables() -> dict[str, str]:
+    """Return the build arguments for the default proxies in config.json, which Docker adds to every build."""
+    with suppress(OSError, ValueError, RecursionError, LookupError, TypeError, AttributeError):
+        proxies = json.loads(_read_config())["proxies"]["default"]
+        return dict(ProxyConfig.from_dict(proxies).get_environment())
+    return {}
+
+
+def _config_path() -> Path:
+    return Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "config.json"
+
+
+def _read_config() -> str:
+    path = _config_path()
+    return path.read_text(encoding="utf-8-sig") if path.exists() else "{}"
+
+
+def _stored_registries(store: str) -> list[str]:
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            return list(credentials.Store(store).list())
+    except (credentials.StoreError, ValueError, TypeError) as error:
+        raise _helper_failure(store, error) from None
+
+
+def _helper_failure(store: str, error: BaseException) -> ValueError:
+    cause = " ".join(str(error).split())
+    return ValueError(
+        f"the credential helper docker-credential-{store} failed ({cause}); check it with `docker login`"
+    )
+
+
+def _login(registry: str) -> dict[str, str]:
+    path = _config_path()
     auth_config: dict[str, str] = {}
     source = f"${AUTH_CONFIG_ENV}"
     try:
@@ -38,7 +102,7 @@ def auth_header(image: str) -> str:
         raise CommandError(f"cannot read the registry credentials in {source}: {error}") from None
     if auth_config:
         auth_config["serveraddress"] = auth.INDEX_URL if registry == auth.INDEX_NAME else registry
-    return base64.urlsafe_b64encode(json.dumps(auth_config).encode()).decode()
+    return auth_config
 
 
 def _find_credentials(text: str, registry: str) -> dict[str, str]:
@@ -60,11 +124,7 @@ def _find_credentials(text: str, registry: str) -> dict[str, str]:
         with warnings.catch_warnings(action="ignore"):  # a missing helper is reported as an error, too
             auth_config = sources.resolve_authconfig(registry) or {}
     except (errors.DockerException, credentials.StoreError, ValueError, KeyError, TypeError) as error:
-        helper = f"docker-credential-{sources.get_credential_store(registry)}"
-        cause = " ".join(str(error.__cause__ or error).split())
-        raise ValueError(
-            f"the credential helper {helper} failed ({cause}); check it with `docker login`"
-        ) from None
+        raise _helper_failure(sources.get_credential_store(registry), error.__cause__ or error) from None
     return {key.lower(): value for key, value in auth_config.items() if value and key.lower() in _FIELDS}
 
 

@@ -15,6 +15,8 @@ from swarmpy.compose.readers import (
     Section,
     boolean,
     ignored,
+    integer,
+    named,
     pairs,
     record,
     sequence,
@@ -23,7 +25,10 @@ from swarmpy.compose.readers import (
     string,
 )
 from swarmpy.compose.scope import Scope
+from swarmpy.model import platforms
 
+IMAGE_CONTEXT = "docker-image://"
+"""The prefix of an additional context that is an image."""
 _REMOTE = re.compile(r"[a-z][a-z0-9+.-]*://|git@|github\.com/")
 
 
@@ -41,7 +46,7 @@ class Build:
     labels: dict[str, str] = field(default_factory=dict)
     target: str = ""
     network: str = ""
-    platform: str = ""
+    platforms: tuple[str, ...] = ()
     no_cache: bool = False
     pull: bool = False
     shm_size: int = 0
@@ -50,10 +55,21 @@ class Build:
     extra_hosts: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
     ssh: tuple[str, ...] = ()
+    entitlements: tuple[str, ...] = ()
+    no_cache_filter: tuple[str, ...] = ()
+    ulimits: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """By name, the soft and the hard limit."""
     additional_contexts: dict[str, str] = field(default_factory=dict)
     secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """By ID, ("file", its path) or ("value", the secret)."""
     where: str = field(default="", compare=False)
+    name: str = field(default="", compare=False)
+    """The name in the file, if `image` is a temporary one."""
+
+    @property
+    def title(self) -> str:
+        """The build's name in messages."""
+        return f"{self.name} for {self.platforms[0]}" if self.name else self.image
 
     @property
     def is_remote(self) -> bool:
@@ -86,6 +102,13 @@ def _ssh(node: Node, path: str, context: Context) -> Section:
     return keys
 
 
+def ulimit(node: Node, path: str, context: Context) -> Any:
+    """Read an entry of `ulimits`: one number, or a soft and a hard limit."""
+    if not isinstance(node.value, dict):
+        node = Node({"soft": node, "hard": node}, node.where)
+    return record(dict.fromkeys(("soft", "hard"), integer(-1)), "soft", "hard")(node, path, context)
+
+
 _secret = record(
     {"source": string, "target": string, **ignored("uid gid mode", "set it in RUN --mount")}, "source"
 )
@@ -93,7 +116,8 @@ _long = record(
     {
         "context": lambda node, path, context: _location(string(node, path, context), context),
         **dict.fromkeys(("dockerfile", "dockerfile_inline", "target", "network"), string),
-        **dict.fromkeys(("cache_from", "cache_to", "platforms", "tags"), sequence(string)),
+        **dict.fromkeys(("cache_from", "cache_to", "entitlements", "platforms", "tags"), sequence(string)),
+        "no_cache_filter": sequence(string, single=True),
         **dict.fromkeys(("no_cache", "pull"), boolean),
         "additional_contexts": _contexts,
         "args": _args,
@@ -102,11 +126,10 @@ _long = record(
         "secrets": sequence(shorthand("source", _secret)),
         "shm_size": size,
         "ssh": _ssh,
+        "ulimits": named(ulimit),
         **ignored("provenance sbom", "pushed images carry no attestations"),
-        **ignored(
-            "entitlements isolation no_cache_filter privileged ulimits",
-            "build the image with `docker build` and use `swarmpy image push`",
-        ),
+        **ignored("isolation", "it applies to Windows only"),
+        **ignored("privileged", "list `security.insecure` in `entitlements`, if the Engine allows it"),
     }
 )
 section = shorthand("context", _long)
@@ -129,30 +152,27 @@ def image_name(name: str, service: Section, namespace: str) -> str:
 def convert(name: str, service: Section, scope: Scope) -> Build:
     """The build of a service that has one. Raises ComposeError if it cannot be run."""
     build: Section = service["build"]
-    image, platforms = image_name(name, service, scope.namespace), build.get("platforms", [])
+    image = image_name(name, service, scope.namespace)
     if "@" in image:
         raise ComposeError(service.at("image"), "an image that is built cannot have a digest; remove it")
     if build.get("dockerfile") and build.get("dockerfile_inline"):
         raise ComposeError(build.at("dockerfile_inline"), "`dockerfile` is set too; keep one of them")
-    if len(set(platforms)) > 1:
-        raise ComposeError(
-            build.at("platforms"), "a pushed image has one platform; keep one, or use a registry"
-        )
-    if any(text.startswith("service:") for text in build.get("additional_contexts", {}).values()):
-        raise ComposeError(
-            build.at("additional_contexts"), "a service cannot be a context; use docker-image://IMAGE"
-        )
     plain = ("dockerfile", "dockerfile_inline", "target", "network", "no_cache", "pull", "shm_size")
     fields: dict[str, Any] = {key: build[key] for key in plain if key in build}
-    fields |= {key: tuple(build.get(key, ())) for key in ("cache_from", "cache_to", "extra_hosts", "tags")}
+    lists = ("cache_from", "cache_to", "entitlements", "extra_hosts", "no_cache_filter", "tags")
+    fields |= {key: tuple(build.get(key, ())) for key in lists}
     result = Build(
         image=image,
         context=build["context"],
         args={key: value for key, value in build.get("args", {}).items() if value is not None},
         labels=dict(build.get("labels", {})),
-        platform=platforms[0] if platforms else "",
+        platforms=_platforms(build),
+        ulimits={key: (limit["soft"], limit["hard"]) for key, limit in build.get("ulimits", {}).items()},
         ssh=tuple(f"{key}={path}" if path else key for key, path in build.get("ssh", {}).items()),
-        additional_contexts=dict(build.get("additional_contexts", {})),
+        additional_contexts={
+            key: _named_context(text, build.at("additional_contexts"), scope)
+            for key, text in build.get("additional_contexts", {}).items()
+        },
         secrets={
             item.get("target") or item["source"]: _source(item, scope) for item in build.get("secrets", ())
         },
@@ -160,6 +180,25 @@ def convert(name: str, service: Section, scope: Scope) -> Build:
         **fields,
     )
     return result if result.is_remote else _with_local_files(result, build)
+
+
+def _platforms(build: Section) -> tuple[str, ...]:
+    try:
+        return tuple(dict.fromkeys(map(platforms.parse, build.get("platforms", ()))))
+    except ValueError as error:
+        raise ComposeError(build.at("platforms"), str(error)) from None
+
+
+def _named_context(text: str, where: str, scope: Scope) -> str:
+    """Replace `service:NAME` with the image that is built for that service."""
+    if not text.startswith("service:"):
+        return text
+    name = text.removeprefix("service:")
+    if "build" not in (service := scope.model["services"].get(name, {})):
+        raise ComposeError(
+            where, f"there is no service {quote(name)} with a `build`; add it, or select its profile"
+        )
+    return IMAGE_CONTEXT + image_name(name, service, scope.namespace)
 
 
 def _with_local_files(result: Build, build: Section) -> Build:

@@ -160,12 +160,6 @@ def _short_env_file(node: Node, path: str, context: Context) -> Section:
     return Section(node.where, path=_path(node, path, context), format="auto")
 
 
-def _ulimit(node: Node, path: str, context: Context) -> Any:
-    if not isinstance(node.value, dict):
-        node = Node({"soft": node, "hard": node}, node.where)
-    return record({"soft": _limit, "hard": _limit}, "soft", "hard")(node, path, context)
-
-
 _file_reference = shorthand(
     "source",
     record(
@@ -268,7 +262,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "ports": _ports,
     "restart": _restart,
     "stop_grace_period": duration,
-    "ulimits": named(_ulimit),
+    "ulimits": named(build.ulimit),
     "volumes": sequence(_mount),
     NAME_KEY: string,
     DEFAULT_NETWORK_KEY: boolean,

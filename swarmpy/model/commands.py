@@ -349,6 +349,14 @@ class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
     name: str
 
 
+class RecordPlatforms(Command, frozen=True, kw_only=True, tag="record-platforms"):
+    """Record stored `images` by platform under one name. With `merge`, the name keeps its other platforms."""
+
+    images: dict[str, Image]
+    name: str
+    merge: bool = False
+
+
 class UntagImage(Command, frozen=True, kw_only=True, tag="untag-image"):
     """Make `name` refer to no pushed image."""
 
@@ -361,7 +369,7 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
     ids: tuple[str, ...]
 
 
-ImageCommand = RecordImage | UntagImage | PruneImages
+ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume
 

@@ -2,18 +2,23 @@
 
 A service runs a pushed image as NAME:TAG@ID, where the ID is the digest of the image's configuration. The
 label `LABEL` tells that from a registry's digest. Admission sets it, so agents and the scheduler need
-nothing but the task template.
+nothing but the task template. For a multi-platform image, `PLATFORMS_LABEL` has the ID of each platform.
 """
 
 from __future__ import annotations
 
+import hashlib
 import re
+from collections.abc import Iterable
 
 import msgspec
 
+from swarmpy.model import platforms
+from swarmpy.model.objects import Variant
 from swarmpy.model.specs import ContainerSpec
 
 LABEL, PUSHED = "io.swarmpy.image", "pushed"
+PLATFORMS_LABEL = f"{LABEL}.platforms"
 ENGINE_REPOSITORY = "swarmpy.invalid/pushed"
 """The repository of pushed images in an Engine. No pull can write to it, because the domain is reserved."""
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
@@ -32,7 +37,13 @@ class ImageConfig(msgspec.Struct, frozen=True):
 
     os: str = ""
     architecture: str = ""
+    variant: str = ""
     rootfs: RootFs = RootFs()
+
+    @property
+    def platform(self) -> str:
+        """The platform in its shortest form."""
+        return platforms.join(self.os, self.architecture, self.variant)
 
 
 def parse_config(data: bytes) -> ImageConfig:
@@ -55,6 +66,31 @@ def pinned_id(reference: str) -> str:
 def pushed_id(container: ContainerSpec) -> str:
     """Return the ID of the pushed image that the container runs, or "" for any other image."""
     return pinned_id(container.image) if container.labels.get(LABEL) == PUSHED else ""
+
+
+def format_variants(variants: Iterable[Variant]) -> str:
+    """Return the value of `PLATFORMS_LABEL`. Its SHA-256 is the ID of the multi-platform image."""
+    return ",".join(sorted(f"{variant.platform}={variant.id}" for variant in variants))
+
+
+def pushed_variants(container: ContainerSpec) -> dict[str, str]:
+    """Return the image IDs by platform if the container runs a pushed multi-platform image."""
+    text = container.labels.get(PLATFORMS_LABEL, "")
+    if not text or hashlib.sha256(text.encode()).hexdigest() != pushed_id(container):
+        return {}
+    return dict(entry.rpartition("=")[::2] for entry in text.split(","))
+
+
+def pushed_id_on(container: ContainerSpec, architecture: str) -> str:
+    """Return the ID of the pushed image that a node runs for the container, or "". Raises ValueError."""
+    if not (variants := pushed_variants(container)):
+        return pushed_id(container)
+    if (platform := platforms.best(list(variants), architecture)) is None:
+        raise ValueError(
+            f"image {canonical_name(container.image)} is built for {', '.join(variants)}, but this node is "
+            f"{architecture}: add that platform, or constrain the service with node.platform.arch"
+        )
+    return variants[platform]
 
 
 def engine_tag(image_id: str) -> str:

@@ -653,8 +653,18 @@ class Blob(StrictStruct, frozen=True, gc=False):
     compression: str = ""
 
 
+class Variant(StrictStruct, frozen=True, gc=False):
+    """The pushed image `id`, as the part of a multi-platform image that is for `platform`."""
+
+    platform: str
+    id: str
+
+
 class Image(Object, frozen=True, kw_only=True, tag="image"):
-    """A pushed image, whose blobs the managers store. `id` is the SHA-256 of its configuration, in hex."""
+    """A pushed image, whose blobs the managers store. `id` is the SHA-256 of its configuration, in hex.
+
+    A multi-platform image has no blobs. Its `variants` are other images, and `id` is that list's hash.
+    """
 
     name: str = ""
     """The NAME:TAG of its last push, for messages."""
@@ -664,6 +674,7 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     architecture: str = ""
     config_size: int = 0
     layers: tuple[Blob, ...] = ()
+    variants: tuple[Variant, ...] = ()
 
     @property
     def digest(self) -> str:
@@ -678,7 +689,7 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     @property
     def blobs(self) -> tuple[Blob, ...]:
         """The configuration and the layers."""
-        return (self.config, *self.layers)
+        return () if self.variants else (self.config, *self.layers)
 
 
 AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume | Image

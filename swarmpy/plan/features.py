@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.images import pushed_id
+from swarmpy.model.images import pushed_id, pushed_variants
 from swarmpy.model.labels import autoscale, cron, dependencies
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
@@ -47,6 +47,7 @@ READ_ONLY_API = Feature("read-only API sockets", 1)
 NODE_NETWORKS = Feature("swarm-scoped networks with drivers other than overlay", 1)
 FULL_TEMPLATES = Feature("templates that use more than fields, join, index and plain printf", 1)
 IMAGES = Feature("pushed images", 1)
+PLATFORMS = Feature("pushed images with a choice of platforms", 2)
 CA_ROTATION = Feature("root CA rotations", 1)
 AUTOLOCK = Feature("autolocked managers", 1)
 VOLUMES = Feature("volume affinity and cluster-wide volumes", 1)
@@ -73,6 +74,7 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
         (FILES, container.files),
         (DEVICES, request_of(container.labels) != NOTHING),
         (IMAGES, pushed_id(container)),
+        (PLATFORMS, pushed_variants(container)),
         (READ_ONLY_API, access_mode(container) == READ_ONLY),
         (FULL_TEMPLATES, uses_full_syntax(container)),
     )
@@ -100,8 +102,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [NODE_NETWORKS]
         case commands.HoldVolume() | commands.RecordVolume():
             return [VOLUMES]
-        case commands.RecordImage():
-            return [IMAGES]
+        case commands.RecordImage() | commands.RecordPlatforms():
+            return [IMAGES if isinstance(command, commands.RecordImage) else PLATFORMS]
     return []
 
 

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import hashlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from swarmpy.model.images import canonical_name, parse_config, pinned_id, pushed_id
+from swarmpy.model import platforms
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import (
+    canonical_name,
+    format_variants,
+    parse_config,
+    pinned_id,
+    pushed_id,
+    pushed_variants,
+)
 from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.objects import ADOPTED_LABEL, Image
+from swarmpy.model.objects import ADOPTED_LABEL, Image, Variant
 from swarmpy.model.specs import service_view
+from swarmpy.plan import features
 from swarmpy.state.snapshot import ClusterState
-
-_RUNNABLE = {"x86_64": ("amd64", "386"), "aarch64": ("arm64", "arm"), "i686": ("386",)}
-"""The image architectures that a kernel runs, where they are not simply its own name."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -29,6 +37,54 @@ def find(state: ClusterState, reference: str) -> Image | None:
         return state.images.get(pinned_id(reference))
     name = canonical_name(reference)
     return next((image for image in state.images.rows.values() if name in image.tags), None)
+
+
+def variants(image: Image) -> tuple[Variant, ...]:
+    """Return an image's variants. An image for one platform is its own."""
+    return image.variants or (Variant(platforms.join(image.os, image.architecture), image.id),)
+
+
+def parts(state: ClusterState, image: Image) -> list[Image]:
+    """Return the images that hold an image's blobs."""
+    return [part for variant in variants(image) if (part := state.images.get(variant.id))]
+
+
+def combine(pushed: Mapping[str, Image], previous: Image | None) -> Image:
+    """Return the image that consists of `pushed`, by platform, and of the other platforms of `previous`."""
+    ids = {variant.platform: variant.id for variant in (variants(previous) if previous else ())}
+    ids |= {platform: image.id for platform, image in pushed.items()}
+    listed = tuple(Variant(*item) for item in sorted(ids.items()))
+    if variants(first := next(iter(pushed.values()))) == listed:
+        return first
+    system, architecture, _ = platforms.split(listed[0].platform)
+    image_id = hashlib.sha256(format_variants(listed).encode()).hexdigest()
+    return Image(id=image_id, os=system, architecture=architecture, variants=listed)
+
+
+def push_warnings(state: ClusterState, name: str, image: Image, pushed: Collection[str]) -> Iterator[str]:
+    """Warn about what a push of the platforms `pushed` leaves as it is, drops, or cannot run on."""
+    now = [variant.platform for variant in variants(image)]
+    if image.variants and (kept := [platform for platform in now if platform not in pushed]):
+        yield f"{name} keeps its earlier image for {', '.join(kept)}: push that too if it has changed"
+    before = previous.variants if (previous := find(state, name)) else ()
+    if dropped := [variant.platform for variant in before if variant.platform not in now]:
+        yield f"{name} no longer has an image for {', '.join(dropped)}"
+    if others := sorted(
+        f"{node.hostname} ({node.description.architecture})"
+        for node in state.nodes
+        if platforms.best(now, node.description.architecture) is None
+    ):
+        built = ", ".join(dict.fromkeys(platforms.split(platform)[1] for platform in now))
+        yield f"{name} is built for {built} and cannot run on {', '.join(others)}"
+
+
+def knows_platforms(state: ClusterState) -> bool:
+    """Return whether every manager's version has multi-platform images and places `platforms.ARM32`."""
+    try:
+        features.require(state, [features.PLATFORMS])
+    except FailedPrecondition:
+        return False
+    return True
 
 
 def uses(state: ClusterState) -> dict[str, list[Use]]:
@@ -48,10 +104,16 @@ def uses(state: ClusterState) -> dict[str, list[Use]]:
     return found
 
 
-def unused(state: ClusterState) -> list[Image]:
-    """Return the images that a prune removes."""
+def unused(state: ClusterState, candidates: Collection[str] | None = None) -> list[Image]:
+    """Return the images that a prune removes, of the IDs `candidates`. One that stays keeps its variants."""
     needed = uses(state)
-    return [image for image in state.images if image.id not in needed]
+    kept = [
+        image
+        for image in state.images
+        if image.id in needed or (candidates is not None and image.id not in candidates)
+    ]
+    ids = {image.id for image in kept} | {variant.id for image in kept for variant in image.variants}
+    return [image for image in state.images if image.id not in ids]
 
 
 def blob_sizes(images: Iterable[Image]) -> dict[str, int]:
@@ -67,7 +129,7 @@ def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
     return any(
         task.status.state not in TERMINAL
         and ADOPTED_LABEL not in task.labels
-        and pushed_id(task.view.container) == image_id
+        and image_id in (pushed_variants(task.view.container).values() or [pushed_id(task.view.container)])
         for task in state.tasks_on(node_id)
     )
 
@@ -76,14 +138,6 @@ def has_plain_layers(image: Image, config: bytes) -> bool:
     """Return whether the image's layers are the uncompressed ones that its configuration lists."""
     expected = [(digest, "") for digest in parse_config(config).rootfs.diff_ids]
     return [(layer.digest, layer.compression) for layer in image.layers] == expected
-
-
-def runs_on(image_architecture: str, node_architecture: str) -> bool:
-    """Return whether a node runs an image without emulation. An unknown architecture matches any."""
-    if not image_architecture or not node_architecture:
-        return True
-    own = "arm" if node_architecture.startswith("armv") else node_architecture
-    return image_architecture in (own, *_RUNNABLE.get(own, ()))
 
 
 def shared_layers(diff_ids: Sequence[str], present: Iterable[Sequence[str]]) -> int:

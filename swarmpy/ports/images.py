@@ -62,6 +62,9 @@ class EngineImages(Protocol):
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store, which the caller holds. `progress` gets the bytes read so far."""
 
+    async def export_platforms(self, local: LocalImage, progress: Callable[[int], None]) -> list[Image]:
+        """Like `export`, for each platform that the Engine has of the image. The Engine's own is first."""
+
     async def tag(self, local: LocalImage, image_id: str) -> None:
         """Mark a local image as the pushed image `image_id`, so that it need not be loaded."""
 

@@ -15,7 +15,7 @@ import pytest
 
 from swarmpy.adapters.images import overlay2
 from swarmpy.adapters.images import store as stores
-from swarmpy.adapters.images.archive import pack, unpack
+from swarmpy.adapters.images.archive import pack, unpack, unpack_platforms
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import engine_tag
@@ -156,3 +156,37 @@ def test_a_layer_is_reassembled_only_if_it_is_intact(tmp_path: Path, content: by
         assert store.path(image.layers[0].digest).read_bytes() == b"<content>"
     else:
         assert (image, files_in(tmp_path / "store")) == (None, [])
+
+
+@pytest.mark.parametrize("host_variant", ["present", "absent"])
+def test_every_complete_platform_of_an_index_is_read(tmp_path: Path, host_variant: str) -> None:
+    files: dict[str, bytes] = {}
+
+    def blob(value: object) -> dict[str, str]:
+        data = json.dumps(value).encode()
+        files[f"blobs/sha256/{hashlib.sha256(data).hexdigest()}"] = data
+        return {"digest": f"sha256:{hashlib.sha256(data).hexdigest()}"}
+
+    def manifest(architecture: str, system: str = "linux") -> dict[str, str]:
+        layer = blob(architecture)
+        config = blob({"os": system, "architecture": architecture, "rootfs": {"diff_ids": [layer["digest"]]}})
+        return blob({"config": config, "layers": [layer]})
+
+    own = manifest("amd64")
+    layer, config, _ = files
+    files["manifest.json"] = json.dumps([{"Config": config, "Layers": [layer]}]).encode()
+    not_pulled = {"digest": f"sha256:{'0' * 64}"}
+    index = blob({"manifests": [manifest("arm64"), own, manifest("unknown", "unknown"), not_pulled]})
+    files["index.json"] = json.dumps({"manifests": [index, index]}).encode()
+    if host_variant == "absent":
+        del files[layer]
+    with tarfile.open(tmp_path / "a.tar", "w") as tar:
+        for name, data in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(data)
+            tar.addfile(member, io.BytesIO(data))
+    store = FileBlobStore(tmp_path / "store")
+    with (tmp_path / "a.tar").open("rb") as archive:
+        images = unpack_platforms(archive, store)
+    assert [image.architecture for image in images] == ["amd64", "arm64"][host_variant == "absent" :]
+    assert store.digests() == {blob.digest for image in images for blob in image.blobs}

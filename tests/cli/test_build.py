@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import io
 import tarfile
 from pathlib import Path
 
 import pytest
 
+from swarmpy.cli.commands.images import build_plan
 from swarmpy.cli.commands.images.build import build_all, buildkit_reason, cli_arguments
-from swarmpy.cli.commands.images.sdk_build import ADDED_DOCKERFILE, pack_context
+from swarmpy.cli.commands.images.classic_build import ADDED_DOCKERFILE, differences, pack_context
 from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
@@ -59,15 +61,57 @@ def test_dockerignore_applies_as_windows_saves_it(tmp_path: Path, dockerfile: st
     for name in ("Dockerfile", "key", "a.log", "keep.log"):
         (tmp_path / name).write_text("FROM a")
     (tmp_path / ".dockerignore").write_bytes(b"\xef\xbb\xbfkey\r\n# note\r\n\r\n*.log \r\n!keep.log\r\n")
-    archive, name = pack_context(
-        Build("i", str(tmp_path), dockerfile and str(tmp_path / dockerfile)), "FROM b"
-    )
-    with archive, tarfile.open(fileobj=archive) as tar:
+    build, archive = Build("i", str(tmp_path), dockerfile and str(tmp_path / dockerfile)), io.BytesIO()
+    name = pack_context(build, "FROM b", archive)
+    archive.seek(0)
+    with tarfile.open(fileobj=archive) as tar:
         assert name == (dockerfile or ADDED_DOCKERFILE)
         assert set(tar.getnames()) == {".dockerignore", "Dockerfile", "keep.log", name}
 
 
 def test_only_services_of_built_images_are_marked_as_pushed() -> None:
     containers = [{"Image": "app", "Labels": {"a": "b"}}, {"Image": "nginx"}]
-    built_images.mark_pushed([{"TaskTemplate": {"ContainerSpec": one}} for one in containers], ["app:latest"])
+    built_images.mark_pushed(
+        [{"TaskTemplate": {"ContainerSpec": one}} for one in containers], {"app:latest": []}
+    )
     assert [one.get("Labels") for one in containers] == [{"a": "b", LABEL: PUSHED}, None]
+
+
+@pytest.mark.parametrize(
+    ("dockerfile", "ignore", "difference"),
+    [
+        ("FROM a\nWORKDIR /a\nUSER u\nFROM b\nUSER root\nWORKDIR /b\nRUN x\nVOLUME /v", "!a/*.go\n!a/**", ""),
+        ("FROM a\nuser node\nWORKDIR /app", "", "belongs to root"),
+        ("FROM a\nVOLUME /v\nRUN touch /v/a", "", "discards what RUN writes"),
+        ("FROM a", "*\n!**/*.go", "`!**/*.go` in .dockerignore"),
+    ],
+)
+def test_silent_differences_of_the_classic_builder(
+    tmp_path: Path, dockerfile: str, ignore: str, difference: str
+) -> None:
+    (tmp_path / ".dockerignore").write_text(ignore)
+    found = list(differences(Build("i", str(tmp_path)), dockerfile))
+    assert [difference in text for text in found] == [True] * bool(difference)
+
+
+def test_base_images_are_built_first_and_for_each_platform() -> None:
+    both = ("linux/arm64", "linux/amd64")
+    app = Build("app", "/", dockerfile_inline="FROM base AS tool\nFROM tool", platforms=both)
+    base = Build("base:latest", "/", dockerfile_inline="FROM base", platforms=both)
+    tool = Build("tool", "/", dockerfile_inline="FROM x", additional_contexts={"x": "docker-image://app"})
+    steps = build_plan.plan([tool, app, base], "linux/amd64")
+    assert [(step.title, step.tags) for step in steps] == [
+        ("base:latest for linux/arm64", ()),
+        ("base:latest for linux/amd64", ("base:latest",)),
+        ("app for linux/arm64", ()),
+        ("app for linux/amd64", ("app",)),
+        ("tool", ()),
+    ]
+    assert steps[2].additional_contexts == {"base": f"docker-image://{steps[0].image}"}
+    assert [step.image for step in steps[2:4]] == list(build_plan.sources(app).values())
+
+
+def test_images_that_are_built_from_each_other_are_refused() -> None:
+    builds = [Build(a, "/", dockerfile_inline=f"FROM {b}", where="c.yaml:3") for a, b in ("ab", "ba")]
+    with pytest.raises(CommandError, match=r"c\.yaml:3: the images . -> . -> . are built from each other"):
+        build_plan.plan(builds, "")

@@ -33,6 +33,9 @@ services:
       network: host
       platforms: [linux/arm64]
       no_cache: true
+      no_cache_filter: deps
+      entitlements: [network.host]
+      ulimits: {nofile: 99}
       pull: true
       shm_size: 1k
       cache_from: [team/a:0]
@@ -46,9 +49,10 @@ secrets: {key: {file: key}, token: {environment: TOKEN}}
 """
     expected = Build(
         image="team/a:1", context=os.path.abspath("app"), dockerfile=os.path.abspath("app/other.Dockerfile"),
-        args={"A": "1", "FROM_ENV": "2"}, labels={"x": "y"}, target="final", network="host", platform="linux/arm64",
+        args={"A": "1", "FROM_ENV": "2"}, labels={"x": "y"}, target="final", network="host", platforms=("linux/arm64",),
         no_cache=True, pull=True, shm_size=1024, cache_from=("team/a:0",), cache_to=("type=inline",),
         extra_hosts=("h:192.0.2.1",), tags=("team/a:latest",), ssh=("default",),
+        no_cache_filter=("deps",), entitlements=("network.host",), ulimits={"nofile": (99, 99)},
         additional_contexts={"local": os.path.abspath("lib"), "base": "docker-image://b"},
         secrets={"key": ("file", os.path.abspath("key")), "t": ("value", "hidden")},
     )  # fmt: skip
@@ -98,8 +102,8 @@ def test_an_unsupported_key_is_a_warning() -> None:
         ("context: absent", "is not a directory"),
         ("dockerfile: absent", "is not a file"),
         ("dockerfile_inline: FROM a\n      dockerfile: Dockerfile", "keep one of them"),
-        ("platforms: [linux/amd64, linux/arm64]", "one platform"),
-        ("additional_contexts: {a: 'service:b'}", "a service cannot be a context"),
+        ("platforms: [linux/amd64, windows/amd64]", "invalid platform 'windows/amd64'"),
+        ("additional_contexts: {a: 'service:b'}", 'there is no service "b" with a `build`'),
         ("secrets: [absent]", "undefined secret"),
         ("{target: t}\n  b: {image: my_stack-a, build: .}", "is built differently at compose.yaml:3"),
     ],

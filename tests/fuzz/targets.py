@@ -43,6 +43,7 @@ from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.cli.commands.images import dockerignore
 from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
@@ -59,7 +60,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import codec, compression, messages
+from swarmpy.model import codec, compression, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -982,3 +983,26 @@ def compose_files(case: tuple[str, list[str]]) -> None:
             return
         paths[0].write_text(project.dump(), encoding="utf-8")
         assert convert(load([str(paths[0])], environ={}), "s").services == stack.services
+
+
+@target(st.text("ab/*?[]^-\\!.# \n", max_size=20))
+def dockerignore_files(text: str) -> None:
+    """A file is refused with its line, or each plain pattern matches itself."""
+    try:
+        rules = dockerignore.parse(text)
+    except ValueError as error:
+        assert str(error).startswith("line ")
+        return
+    assert all(
+        rule.expression.fullmatch(rule.pattern) for rule in rules if not set(rule.pattern) & set("[\\*")
+    )
+
+
+@target(st.lists(st.sampled_from(["linux", "arm", "arm64", "x86_64", "v7", "8", "", ",", "="])).map("/".join))
+def image_platforms(text: str) -> None:
+    try:
+        platform = platforms.parse(text)
+    except ValueError:
+        return
+    assert platforms.parse(platform) == platform
+    assert not set(platform) & set(",=")

@@ -1,7 +1,8 @@
 """Image archives: reads what `docker save` writes, and writes what `docker load` reads.
 
 Engines up to 24 export Docker's legacy layout. Later ones export an OCI layout, whose layers are compressed
-if they come from the containerd image store. All of them include `manifest.json`, so only that is read.
+if they come from the containerd image store. `manifest.json` names one image. The other platforms of
+the containerd store are only in `index.json`.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import hashlib
 import json
 import posixpath
 import tarfile
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from pathlib import Path
 from typing import IO, Any
@@ -33,27 +34,72 @@ class _ManifestEntry(msgspec.Struct, frozen=True, rename="pascal"):
     layers: tuple[str, ...] | None = None
 
 
+class _Descriptor(msgspec.Struct, frozen=True):
+    digest: str
+
+
+class _OciManifest(msgspec.Struct, frozen=True):
+    """An index, which has `manifests`, or the manifest of one image."""
+
+    manifests: tuple[_Descriptor, ...] | None = None
+    config: _Descriptor | None = None
+    layers: tuple[_Descriptor, ...] | None = None
+
+
 def unpack(archive: IO[bytes], store: FileBlobStore) -> Image:
-    """Copy the image in an exported archive to the store. Blocks. Raises ClusterError.
+    """Like `unpack_platforms`, for an image that is known to have one."""
+    return unpack_platforms(archive, store)[0]
+
+
+def unpack_platforms(archive: IO[bytes], store: FileBlobStore) -> list[Image]:
+    """Copy the images in an exported archive to the store, one for each platform and the Engine's own first.
+    Blocks. Raises ClusterError.
 
     Members are staged under their digests, so no name in the archive becomes a path.
     """
     with store.disk_errors(), store.staging() as directory:
         try:
             members = _stage_members(archive, store, directory)
-            manifest = _read_small(directory, members["manifest.json"])
-            entry = msgspec.json.decode(manifest, type=list[_ManifestEntry])[0]
-            config, layers = members[entry.config], tuple(members[name] for name in entry.layers or ())
-            parsed = parse_config(_read_small(directory, config))
-            if len(layers) != len(parsed.rootfs.diff_ids):
-                raise ValueError("its manifest and its configuration list different layers")
+            entries = list(_indexed_entries(directory, members))
+            if "manifest.json" in members or not entries:
+                manifest = _read_small(directory, members["manifest.json"])
+                named = msgspec.json.decode(manifest, type=list[_ManifestEntry] | None) or []
+                entries[:0] = (one for one in named if not entries or one in entries)
+            images: dict[str, Image] = {}
+            for image in (_image(directory, members, entry) for entry in entries):
+                images.setdefault(image.id, image)
+            if not images:
+                raise ValueError("it has no complete image")
         except (tarfile.TarError, LookupError, ValueError, RecursionError) as error:
             reason = f"it lacks {error}" if isinstance(error, KeyError) else error
             raise FailedPrecondition(
                 f"cannot read the Engine's export of the image ({reason}): build or pull the image again"
             ) from None
-        for digest in {blob.digest for blob in (config, *layers)} - store.digests():
+        for digest in {blob.digest for image in images.values() for blob in image.blobs} - store.digests():
             store.commit(directory / digest, digest)
+    return list(images.values())
+
+
+def _indexed_entries(directory: Path, members: dict[str, Blob]) -> Iterator[_ManifestEntry]:
+    """Yield the images below `index.json`. It also lists the platforms that the Engine has not pulled."""
+    names = ["index.json"] if "index.json" in members else []
+    for name in names:  # grows by each manifest once
+        manifest = msgspec.json.decode(_read_small(directory, members[name]), type=_OciManifest)
+        children = dict.fromkeys(_path(child.digest) for child in manifest.manifests or ())
+        names += [child for child in children if child in members and child not in names]
+        if manifest.config is not None:
+            config, *layers = (_path(blob.digest) for blob in (manifest.config, *(manifest.layers or ())))
+            complete = members.keys() >= {config, *layers}
+            system = parse_config(_read_small(directory, members[config])).os if complete else ""
+            if system not in ("", "unknown"):  # attestations have none
+                yield _ManifestEntry(config, tuple(layers))
+
+
+def _image(directory: Path, members: dict[str, Blob], entry: _ManifestEntry) -> Image:
+    config, layers = members[entry.config], tuple(members[name] for name in entry.layers or ())
+    parsed = parse_config(_read_small(directory, config))
+    if len(layers) != len(parsed.rootfs.diff_ids):
+        raise ValueError("its manifest and its configuration list different layers")
     return Image(
         id=config.digest.removeprefix("sha256:"),
         os=parsed.os,

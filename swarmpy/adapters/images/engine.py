@@ -69,21 +69,36 @@ class DockerImages:
 
     async def inspect(self, name: str) -> LocalImage:
         """Return the image with this name."""
-        found = await self._inspect(name)
+        found = await self._inspect(name, manifests=1)
         if await self._uses_containerd():  # its ID is a manifest's digest
             image_id = next(filter(None, map(id_in_tag, found.get("RepoTags") or ())), "")
+            available = (one for one in found.get("Manifests") or () if one.get("Available"))
+            if sum(one.get("Kind") == "image" for one in available) > 1:  # pulled since it was tagged
+                image_id = ""
         else:
             image_id = found["Id"].removeprefix("sha256:")
         return LocalImage(found["Id"], image_id, found.get("Size") or 0)
 
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store."""
+        from swarmpy.adapters.images.archive import unpack
+
+        if image := await self._export_directly(local, progress):
+            return image
+        return await self._export_archive(local, progress, unpack)
+
+    async def export_platforms(self, local: LocalImage, progress: Callable[[int], None]) -> list[Image]:
+        """Copy each platform of an image to the blob store."""
+        from swarmpy.adapters.images.archive import unpack_platforms
+
+        image = await self._export_directly(local, progress)
+        return [image] if image else await self._export_archive(local, progress, unpack_platforms)
+
+    async def _export_directly(self, local: LocalImage, progress: Callable[[int], None]) -> Image | None:
         info = await self._client.request("GET", "/info")
-        if info.get("Driver") == "overlay2" and local.image_id:
-            image = await self._export_new_layers(Path(info["DockerRootDir"]), local.image_id, progress)
-            if image is not None:
-                return image
-        return await self._export_archive(local, progress)
+        if info.get("Driver") != "overlay2" or not local.image_id:
+            return None
+        return await self._export_new_layers(Path(info["DockerRootDir"]), local.image_id, progress)
 
     async def _export_new_layers(
         self, root: Path, image_id: str, progress: Callable[[int], None]
@@ -101,9 +116,12 @@ class DockerImages:
 
         return await _in_thread(lambda: overlay2.export(root, image_id, self._store, count), cancelled.set)
 
-    async def _export_archive(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
-        from swarmpy.adapters.images.archive import unpack
-
+    async def _export_archive(
+        self,
+        local: LocalImage,
+        progress: Callable[[int], None],
+        unpack: Callable[[IO[bytes], FileBlobStore], T],
+    ) -> T:
         async with self._client.stream("GET", f"/images/{local.engine_id}/get") as response:
             reader = cast("IO[bytes]", _BlockingReader(response.content, progress))
             return await _in_thread(lambda: unpack(reader, self._store), response.close)
@@ -194,8 +212,8 @@ class DockerImages:
             if not error.missing:
                 raise
 
-    async def _inspect(self, name: str) -> Any:
-        return await self._client.request("GET", f"/images/{quote(name, safe='/:@')}/json")
+    async def _inspect(self, name: str, **query: int) -> Any:
+        return await self._client.request("GET", f"/images/{quote(name, safe='/:@')}/json", query=query)
 
     async def _list(self, *, pushed_only: bool) -> Any:
         query = {"filters": json.dumps({"reference": [ENGINE_REPOSITORY]})} if pushed_only else None

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from swarmpy.model import platforms
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import DIGEST, MAX_CONFIG_BYTES, engine_tag, parse_config
 from swarmpy.model.objects import Blob, Image
@@ -155,7 +156,7 @@ class ImageFetcher:
             config = parse_config(b"".join([data async for data in self._read(channel, image.config)]))
         except ValueError as error:
             raise EngineError(f"image {image.name} has a malformed configuration: {error}") from None
-        if not images.runs_on(config.architecture, architecture := self._facts().architecture):
+        if not platforms.runs_on(config.architecture, architecture := self._facts().architecture):
             raise EngineError(
                 f"image {image.name} is built for {config.architecture}, but this node is {architecture}: "
                 "build it for this architecture, or constrain the service with node.platform.arch"

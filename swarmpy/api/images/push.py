@@ -6,15 +6,16 @@ The record comes last, so a push that fails changes nothing. The managers then r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import msgspec
 
 from swarmpy.api.context import ApiContext, shielded
-from swarmpy.model.commands import RecordImage
+from swarmpy.model.commands import RecordImage, RecordPlatforms
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.images import parse_config
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node
 from swarmpy.plan import features, images
@@ -24,6 +25,8 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import image_transfer as transfer
 
 Emit = Callable[[dict[str, Any]], None]
+Pushed = tuple[Image, list[Image]]
+"""The image that the name refers to, and the images of its platforms."""
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between events with a byte count."""
 
@@ -36,51 +39,101 @@ class Push:
         self._name, self._emit = name, emit
         self._reported_at, self._sent = 0.0, 0
 
-    async def run(self, *, dry_run: bool) -> Image:
-        """Push the image, or with `dry_run` only identify it. Raises ClusterError."""
+    async def run(self, *, dry_run: bool, only: Sequence[str] = (), sources: Sequence[str] = ()) -> Pushed:
+        """Push the image, or with `dry_run` only identify it. Raises ClusterError.
+
+        With `only`, just those platforms are pushed, and the name keeps its others. `sources` are the local
+        images to take, if not the one that has the name.
+        """
         state = await self._context.control().read_state()
-        features.require(state, [features.IMAGES])
+        features.require(state, [features.PLATFORMS if only or sources else features.IMAGES])
         async with AsyncExitStack() as holds:
             holds.enter_context(self._store.hold())
-            local, image = await self._export(state)
-            self._warn_of_architectures(state, image)
-            if dry_run:
-                return image
-            await self._replicate(state, image, holds)
-            await shielded(self._commit(image, holds.pop_all()))
-        with suppress(EngineError):  # without the tag, this node loads the image like any other
-            await self._engine.tag(local, image.id)
-        return image
+            exports = [await self._export(state, name, only) for name in sources or [self._name]]
+            pushed = self._select(state, [found for _, found in exports], only)
+            plain = len(pushed) == 1 and not only and not sources
+            previous = images.find(state, self._name) if only else None
+            image = next(iter(pushed.values())) if plain else images.combine(pushed, previous)
+            for warning in images.push_warnings(state, self._name, image, pushed):
+                self._emit({"warning": warning})
+            if not dry_run:
+                for part in pushed.values():
+                    await self._replicate(state, part, holds)
+                command = (
+                    RecordImage(image=image, name=self._name)
+                    if plain
+                    else RecordPlatforms(images=pushed, name=self._name, merge=bool(only))
+                )
+                image_id = await shielded(self._commit(command, holds.pop_all()))
+                await self._tag(exports)
+                if only:  # another push may have added a platform meanwhile
+                    state = await self._context.control().read_state()
+                    image = state.images.get(image_id) or image
+        parts = {part.id: part for part in (*images.parts(state, image), *pushed.values())}
+        return image, list(parts.values())
 
-    async def _commit(self, image: Image, holds: AsyncExitStack) -> None:
+    async def _commit(self, command: RecordImage | RecordPlatforms, holds: AsyncExitStack) -> str:
         """Record the image, and only then release its blobs: a manager removes those that have no record."""
         async with holds:
-            await self._context.submit(RecordImage(image=image, name=self._name))
+            return (await self._context.submit(command)).id
 
-    async def _export(self, state: ClusterState) -> tuple[LocalImage, Image]:
+    async def _tag(self, exports: list[tuple[LocalImage, dict[str, Image]]]) -> None:
+        """Without the tag, this node loads the image like any other. It must not cover several platforms."""
+        for local, found in exports:
+            if len(found) == 1:
+                with suppress(EngineError):
+                    await self._engine.tag(local, next(iter(found.values())).id)
+
+    async def _export(
+        self, state: ClusterState, name: str, only: Sequence[str]
+    ) -> tuple[LocalImage, dict[str, Image]]:
+        """Return a local image, and what it has by platform."""
         try:
-            local = await self._engine.inspect(self._name)
+            local = await self._engine.inspect(name)
             known = state.images.get(local.image_id)
-            if known is not None and self._store.digests().issuperset(images.blob_sizes([known])):
-                return local, known
-            self._emit({"message": f"Exporting {self._name} from the Engine"})
-            return local, await self._engine.export(local, lambda size: self._count(size, local.size))
+            if (
+                known is not None
+                and not only
+                and self._store.digests().issuperset(images.blob_sizes([known]))
+            ):
+                found = [known]
+            else:
+                self._emit({"message": f"Exporting {self._name} from the Engine"})
+                found = await self._engine.export_platforms(local, lambda size: self._count(size, local.size))
         except EngineError as error:
             if error.missing:
                 raise NotFound(
-                    f"image {self._name} is not in this node's Engine: build or pull it there first"
+                    f"image {name} is not in this node's Engine: build or pull it there first"
                 ) from None
-            raise FailedPrecondition(f"cannot export image {self._name}: {error}") from None
+            raise FailedPrecondition(f"cannot export image {name}: {error}") from None
+        by_platform: dict[str, Image] = {}
+        for image in found:
+            config = parse_config(
+                b"".join([data async for data in transfer.read_blob(self._store, image.config)])
+            )
+            by_platform.setdefault(config.platform, image)
+        return local, by_platform
 
-    def _warn_of_architectures(self, state: ClusterState, image: Image) -> None:
-        others = sorted(
-            f"{node.hostname} ({node.description.architecture})"
-            for node in state.nodes
-            if not images.runs_on(image.architecture, node.description.architecture)
-        )
-        if others:
-            text = f"{self._name} is built for {image.architecture} and cannot run on {', '.join(others)}"
-            self._emit({"warning": text})
+    def _select(
+        self, state: ClusterState, exports: list[dict[str, Image]], only: Sequence[str]
+    ) -> dict[str, Image]:
+        """Return the images to push by platform."""
+        found = {platform: image for export in exports for platform, image in export.items()}
+        if len(found) < sum(map(len, exports)):
+            raise FailedPrecondition(
+                f"several images for {self._name} have the same platform ({', '.join(found)}): check that "
+                "the base image exists for each platform, and that the last FROM has no --platform"
+            )
+        if missing := [platform for platform in only if platform not in found]:
+            raise NotFound(
+                f"this node's Engine has {self._name} for {', '.join(found)}, not for {missing[0]}: build or "
+                f"pull it with --platform {missing[0]} first"
+            )
+        if len(found) > 1 and not only and not images.knows_platforms(state):
+            own = next(iter(found))
+            self._emit({"warning": f"only {own} is pushed until every manager runs swarmpy 0.3.0 or later"})
+            only = [own]
+        return {platform: found[platform] for platform in only or found}
 
     async def _replicate(self, state: ClusterState, image: Image, streams: AsyncExitStack) -> None:
         """Copy the image to all managers. A majority is enough, as it is for the cluster's survival."""

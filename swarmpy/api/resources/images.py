@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -15,10 +17,11 @@ from swarmpy.api.images import inventory
 from swarmpy.api.images.push import Push
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.request import strict_flag
+from swarmpy.model import platforms
 from swarmpy.model.commands import PruneImages, UntagImage
-from swarmpy.model.errors import ClusterError
+from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Image, Node
+from swarmpy.model.objects import Image, Node, Variant
 from swarmpy.plan import features, images
 from swarmpy.plan.admission.images import checked_name
 
@@ -43,7 +46,7 @@ class ImagesApi:
 
     async def resolve(self, request: web.Request) -> web.Response:
         """Answer for a pushed image with its ID, which clients then pin. The Engine looks up any other."""
-        image = None
+        image, state = None, None
         if (control := self._context.local.control) is not None:
             try:
                 state = await control.read_state()
@@ -52,9 +55,13 @@ class ImagesApi:
             image = images.find(state, request.match_info["name"])
         if image is None:
             path = await self._context.engine_path(request)
-            return to_response(await forward_to_engine(self._context, request, path=path))
+            response = to_response(await forward_to_engine(self._context, request, path=path))
+            if response.status == 200 and state is not None and images.knows_platforms(state):
+                _keep_arm_off_x86(response)
+            return response
         descriptor = {"mediaType": CONFIG_MEDIA_TYPE, "digest": image.digest, "size": image.config_size}
-        return render.json_response({"Descriptor": descriptor, "Platforms": [_platform(image)]})
+        listed = list(map(_platform, images.variants(image)))
+        return render.json_response({"Descriptor": descriptor, "Platforms": listed})
 
     async def list_images(self, request: web.Request) -> web.Response:
         """List the pushed images, newest first. ?local=1 does not ask the nodes which of them they have."""
@@ -63,21 +70,26 @@ class ImagesApi:
         ask = bool(state.images.rows) and not strict_flag(request, "local")
         nodes = await inventory.collect(control, state) if ask else []
         uses = images.uses(state)
+        parts = {variant.id for image in state.images for variant in image.variants}
         listed = [
-            _image(image)
+            _image(image, held := images.parts(state, image))
             | {
                 "tags": image.tags,
                 "pushed_at": render.timestamp(image.created_at),
                 "used_by": uses.get(image.id, []),
-                "copies": [_node(item.node) for item in nodes if item.stores(image)],
-                "nodes": [_node(item.node) for item in nodes if image.id in item.loaded],
+                "copies": [_node(item.node) for item in nodes if all(map(item.stores, held))],
+                "nodes": [_node(item.node) for item in nodes if any(one.id in item.loaded for one in held)],
             }
             for image in sorted(state.images, key=lambda image: -image.created_at)
+            if image.id not in parts or image.tags or image.id in uses
         ]
         return render.json_response({"images": listed, "unreachable": _unreachable(nodes)})
 
     async def push(self, request: web.Request) -> web.StreamResponse:
-        """Push the local image ?name= and stream the progress. ?dry_run=1 only reports its ID."""
+        """Push the local image ?name= and stream the progress. ?dry_run=1 only reports its ID.
+
+        ?platform= and ?source= are lists with commas: the platforms to replace, and local images to combine.
+        """
         self._context.control()
         dry_run = strict_flag(request, "dry_run")
         if self._context.images is None:
@@ -91,13 +103,19 @@ class ImagesApi:
 
         with plain_errors():
             name = checked_name(request.query.get("name", ""))
+            only, sources = (
+                _listed(request, "platform", platforms.parse),
+                _listed(request, "source", checked_name),
+            )
             push = Push(self._context, self._context.images, name, events.put_nowait)
-            task = asyncio.create_task(push.run(dry_run=dry_run), name="image-push")
+            task = asyncio.create_task(
+                push.run(dry_run=dry_run, only=only, sources=sources), name="image-push"
+            )
             task.add_done_callback(lambda _: events.put_nowait(None))
             try:
                 while event := await events.get():
                     await write(event)
-                await write({"done": True} | _image(task.result()) | {"name": name})
+                await write({"done": True} | _image(*task.result()) | {"name": name})
             except ClusterError as error:
                 if not response.prepared:
                     raise
@@ -133,7 +151,7 @@ class ImagesApi:
         freed = images.blob_sizes(removed).items() - images.blob_sizes(kept).items()
         return render.json_response(
             {
-                "images": [_image(image) for image in removed],
+                "images": [_image(image, images.parts(before, image)) for image in removed],
                 "reclaimed_bytes": sum(size for _, size in freed),
                 "copies": [
                     {
@@ -168,13 +186,41 @@ class ImagesApi:
         }
 
 
-def _platform(image: Image) -> render.Json:
-    return {"architecture": image.architecture, "os": image.os}
+def _listed(request: web.Request, key: str, parse: Callable[[str], str]) -> list[str]:
+    texts = [text for value in request.query.getall(key, ()) for text in value.split(",")]
+    try:
+        return list(dict.fromkeys(map(parse, texts)))
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
 
 
-def _image(image: Image) -> render.Json:
-    size = sum(images.blob_sizes([image]).values())
-    return {"id": image.digest, "name": image.name, "size": size, "platform": _platform(image)}
+def _keep_arm_off_x86(response: web.Response) -> None:
+    """Clients take "arm" for any architecture. Unless the image is for amd64 too, answer with a synonym."""
+    with suppress(ValueError, LookupError, TypeError):
+        answer = msgspec.json.decode(response.body if isinstance(response.body, bytes) else b"")
+        architectures = [platform["architecture"] for platform in answer["Platforms"]]
+        if "arm" in architectures and "amd64" not in architectures:
+            for platform in answer["Platforms"]:
+                if platform["architecture"] == "arm":
+                    platform["architecture"] = platforms.ARM32
+            response.body = msgspec.json.encode(answer)
+
+
+def _platform(variant: Variant) -> render.Json:
+    system, architecture, level = platforms.split(variant.platform)
+    return {"architecture": architecture, "os": system} | ({"variant": level} if level else {})
+
+
+def _image(image: Image, parts: list[Image]) -> render.Json:
+    """`platform` is the first of `platforms`."""
+    variants = images.variants(image)
+    return {
+        "id": image.digest,
+        "name": image.name,
+        "size": sum(images.blob_sizes(parts).values()),
+        "platform": _platform(variants[0]),
+        "platforms": [_platform(variant) | {"id": f"sha256:{variant.id}"} for variant in variants],
+    }
 
 
 def _node(node: Node) -> render.Json:

@@ -67,7 +67,7 @@ def _admit(
             return _admit_network(now, state, command)
         case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():
             return volume.admit(now, state, command)
-        case c.RecordImage() | c.UntagImage() | c.PruneImages():
+        case c.RecordImage() | c.RecordPlatforms() | c.UntagImage() | c.PruneImages():
             return images.admit(state, command)
         case c.InitCluster() | c.UpdateCluster() | c.AddPools() | c.ConfirmRotation():
             return _admit_cluster(now, state, command)

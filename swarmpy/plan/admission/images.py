@@ -7,8 +7,17 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
+from swarmpy.model import platforms
 from swarmpy.model.errors import InvalidArgument, NotFound
-from swarmpy.model.images import ENGINE_REPOSITORY, LABEL, PUSHED, canonical_name, pinned_id
+from swarmpy.model.images import (
+    ENGINE_REPOSITORY,
+    LABEL,
+    PLATFORMS_LABEL,
+    PUSHED,
+    canonical_name,
+    format_variants,
+    pinned_id,
+)
 from swarmpy.model.objects import Image
 from swarmpy.plan import images
 from swarmpy.plan.admission.validate import check_image
@@ -24,14 +33,16 @@ def admit(state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c
             changes = [Put(replace(known, layers=command.image.layers), "image recovered")] if known else []
             return list(changes), c.Result(id=command.image.id)
         case c.RecordImage():
-            return _record(state, command.image, checked_name(command.name)), c.Result(id=command.image.id)
+            return [*_record(state, command.image, checked_name(command.name))], c.Result(id=command.image.id)
+        case c.RecordPlatforms():
+            return _record_platforms(state, command, checked_name(command.name))
         case c.UntagImage():
             name = checked_name(command.name)
             if (image := images.find(state, name)) is None:
                 raise NotFound(f"no pushed image is named {name}: see 'swarmpy image ls'")
             return [_untag(image, name)], c.Result(id=image.id)
         case c.PruneImages():
-            unused = (image.id for image in images.unused(state) if image.id in command.ids)
+            unused = (image.id for image in images.unused(state, command.ids))
             return [Delete("image", image_id, "image prune") for image_id in unused], c.Result()
 
 
@@ -47,7 +58,7 @@ def checked_name(reference: str) -> str:
     return canonical_name(reference)
 
 
-def _record(state: ClusterState, image: Image, name: str) -> list[Change]:
+def _record(state: ClusterState, image: Image, name: str) -> list[Put]:
     known, previous = state.images.get(image.id), images.find(state, name)
     if known is not None and known is previous and known.layers == image.layers:
         return []
@@ -56,7 +67,23 @@ def _record(state: ClusterState, image: Image, name: str) -> list[Change]:
     return [recorded] if previous is None or previous is known else [_untag(previous, name), recorded]
 
 
-def _untag(image: Image, name: str) -> Change:
+def _record_platforms(
+    state: ClusterState, command: c.RecordPlatforms, name: str
+) -> tuple[list[Change], c.Result]:
+    """Merging happens here, so that concurrent pushes of different platforms all count."""
+    image = images.combine(command.images, images.find(state, name) if command.merge else None)
+    recorded = {put.item.id: put for put in _record(state, image, name)}
+    for part in command.images.values() if image.variants else ():
+        known = state.images.get(part.id)
+        if known is None:
+            recorded[part.id] = Put(replace(part, name=name), "image push")
+        elif known.layers != part.layers:  # the Engine has compressed them differently
+            tags = tuple(tag for tag in known.tags if tag != name)
+            recorded[part.id] = Put(replace(known, tags=tags, layers=part.layers), "image push")
+    return list(recorded.values()), c.Result(id=image.id)
+
+
+def _untag(image: Image, name: str) -> Put:
     return Put(replace(image, tags=tuple(tag for tag in image.tags if tag != name)), "image untag")
 
 
@@ -73,6 +100,7 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
     if image is None:
         if labels.get(LABEL) != PUSHED:
             return
+        labels.pop(PLATFORMS_LABEL, None)
         if not previous and pinned_id(reference):  # the spec was copied from another service
             raise InvalidArgument(
                 f"image {reference} was pruned or pushed to another cluster: push it with 'swarmpy image "
@@ -82,13 +110,23 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
         if not labels:
             del container["Labels"]
         return
-    container["Labels"] = {**labels, LABEL: PUSHED}
+    labels = container["Labels"] = {**labels, LABEL: PUSHED, PLATFORMS_LABEL: format_variants(image.variants)}
+    if not image.variants:
+        del labels[PLATFORMS_LABEL]
     if "@" not in reference:
         container["Image"] = f"{canonical_name(reference)}@{image.digest}"
-        task["Placement"] = {**(task.get("Placement") or {}), "Platforms": [_platform(image)]}
+    placement = task.get("Placement") or {}
+    vague = not all(one.get("Architecture") for one in placement.get("Platforms") or [{}])
+    if "@" not in reference or (vague and (image.variants or image.architecture == "arm")):
+        task["Placement"] = {**placement, "Platforms": _platforms(state, image)}
 
 
-def _platform(image: Image) -> dict[str, str]:
-    """Return the placement that Docker's clients derive. They leave out "arm", which has many variants."""
-    fields = {"Architecture": "" if image.architecture == "arm" else image.architecture, "OS": image.os}
-    return {key: value for key, value in fields.items() if value}
+def _platforms(state: ClusterState, image: Image) -> list[dict[str, str]]:
+    """Return the placement that Docker's clients derive, except that they take "arm" for any architecture."""
+    listed = []
+    for system, architecture, _ in (platforms.split(variant.platform) for variant in images.variants(image)):
+        fields = {"Architecture": architecture, "OS": system}
+        if architecture == "arm":
+            fields["Architecture"] = platforms.ARM32 if images.knows_platforms(state) else ""
+        listed.append({key: value for key, value in fields.items() if value})
+    return listed

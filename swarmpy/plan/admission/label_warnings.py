@@ -21,7 +21,7 @@ from swarmpy.state.snapshot import ClusterState
 KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, affinity.LABEL), "service"),
-    **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL), "container"),
+    **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
 }
 """Whether each label of a spec belongs on the service or on its container."""
 MAX_WARNINGS = 10

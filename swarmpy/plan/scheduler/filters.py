@@ -14,6 +14,7 @@ import msgspec
 from swarmpy.model.labels.devices import NOTHING, Request, request_of
 from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
+from swarmpy.model.platforms import architecture
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
 from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
@@ -22,8 +23,6 @@ from swarmpy.plan.scheduler import constraints
 
 HostPort = tuple[str, int]
 """(protocol, published port) of a port published in host mode."""
-
-_ARCHITECTURE_ALIASES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
@@ -294,18 +293,16 @@ def _platform_filter(required: Requirements, info: NodeInfo, service_id: str) ->
 def supports_platform(platforms: tuple[Platform, ...], description: NodeDescription) -> bool:
     """Return whether the node matches one of `platforms`. An empty tuple matches any node."""
     return not platforms or any(
-        (
-            not platform.architecture
-            or _normalize_architecture(platform.architecture)
-            == _normalize_architecture(description.architecture)
-        )
+        _has_architecture(description, architecture(platform.architecture))
         and (not platform.os or platform.os.lower() == description.os.lower())
         for platform in platforms
     )
 
 
-def _normalize_architecture(name: str) -> str:
-    return _ARCHITECTURE_ALIASES.get(name.lower(), name.lower())
+def _has_architecture(description: NodeDescription, wanted: str) -> bool:
+    """As in Swarm, 64-bit nodes get images for 32-bit ARM, but none for 32-bit x86."""
+    own = architecture(description.architecture)
+    return wanted in ("", own) or (wanted, own) == ("arm", "arm64")
 
 
 def _has_devices(required: Requirements, info: NodeInfo) -> bool:

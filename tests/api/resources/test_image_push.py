@@ -52,7 +52,7 @@ async def test_all_managers_hold_the_blobs_until_a_cancelled_push_has_committed(
     control = SimpleNamespace(read_state=AsyncMock(return_value=state), open_stream=open_stream)
     local = SimpleNamespace(view=lambda: SimpleNamespace(node_id="own"))
     context: Any = SimpleNamespace(control=lambda: control, submit=submit, local=local)
-    engine = AsyncMock(**{"export.return_value": image})
+    engine = AsyncMock(**{"export_platforms.return_value": [image]})
     push = asyncio.create_task(Push(context, ImagePorts(store, engine), "app", print).run(dry_run=False))
     await asyncio.wait([push, asyncio.create_task(submitted.wait())], return_when=asyncio.FIRST_COMPLETED)
     assert not push.done(), push.exception()

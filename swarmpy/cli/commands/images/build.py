@@ -1,4 +1,4 @@
-"""Builds images on the daemon's Engine: with the docker CLI if they need BuildKit, otherwise with the SDK."""
+"""Builds images on the daemon's Engine: with BuildKit where buildx is installed, else the classic way."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import shutil
 import subprocess
 import tempfile
 from collections import deque
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from swarmpy.cli.commands.images.build_plan import read_dockerfile
 from swarmpy.cli.commands.images.engine_socket import engine_socket
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
@@ -31,6 +32,12 @@ _BUILDKIT_SYNTAX = re.compile(
     """
 )
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
+BUILDX_ADVICE = "install the docker CLI with its buildx plugin on this host"
+_EMULATION_HINT = (
+    "RUN needs emulation for another architecture: install qemu-user-static on the manager, or cross-compile "
+    "in a stage with FROM --platform=$BUILDPLATFORM.\n"
+)
+_BUILDKIT_NETWORKS = ("", "default", "host", "none")
 _OTHER_ENGINES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "BUILDKIT_HOST")
 
 
@@ -43,38 +50,72 @@ def buildkit_reason(build: Build, dockerfile: str, environ: Mapping[str, str]) -
         return f"`{match[0].strip()}` in the Dockerfile"
     if build.dockerfile and not build.is_remote and Path(f"{build.dockerfile}.dockerignore").exists():
         return f"{build.dockerfile}.dockerignore"
+    if build.is_remote and dockerfile:
+        return "dockerfile_inline with a remote context"
     return "DOCKER_BUILDKIT=1" if environ.get("DOCKER_BUILDKIT", "").lower() in ("1", "true") else ""
 
 
-def build_all(client: Client, builds: Iterable[Build], *, quiet: bool) -> None:
-    """Build and tag each image in turn. Raises CommandError at the first failure."""
-    with engine_socket(client) as host:
-        for build in builds:
-            if not quiet:
-                warn(f"Building {build.image}")
-            tail: deque[str] = deque(maxlen=TAIL_LINES)
-            try:
-                with closing(_run(host, build)) as lines:
-                    for line in lines:
-                        (tail.append if quiet else warn)(escape_control(_COLOR.sub("", line).expandtabs()))
-            except (CommandError, OSError, ValueError) as error:
-                for line in tail:
-                    warn(line)
-                raise CommandError(
-                    f"{build.where}: cannot build {build.image}: {error}\nNothing was changed."
-                ) from None
+def classic_reason(build: Build, environ: Mapping[str, str]) -> str:
+    """Return what asks for the classic builder, or ""."""
+    if environ.get("DOCKER_BUILDKIT", "").lower() in ("0", "false"):
+        return "unset DOCKER_BUILDKIT"
+    return "" if build.network in _BUILDKIT_NETWORKS else "remove build.network"
 
 
-def _run(host: str, build: Build) -> Generator[str, None, None]:
-    dockerfile = build.dockerfile_inline
-    if not dockerfile and not build.is_remote:
-        dockerfile = Path(build.dockerfile).read_text(encoding="utf-8-sig", errors="replace")
-    reason = buildkit_reason(build, dockerfile, os.environ)
-    if reason or (build.is_remote and dockerfile):
-        return _run_cli(host, build, reason or "dockerfile_inline with a remote context")
-    from swarmpy.cli.commands.images.sdk_build import run_sdk
+def has_buildx() -> bool:
+    """Return whether this host has the docker CLI with a working buildx plugin."""
+    try:
+        return not subprocess.run(
+            ["docker", "buildx", "version"], capture_output=True, check=False
+        ).returncode
+    except OSError:
+        return False
 
-    return run_sdk(host, build, dockerfile)
+
+def build_all(client: Client, builds: Sequence[Build], *, quiet: bool) -> None:
+    """Build and tag each image in turn. Each has at most one platform. Raises CommandError."""
+    buildx = bool(builds) and has_buildx()
+    for build in builds:
+        if not quiet:
+            warn(f"Building {build.title}")
+        tail: deque[str] = deque(maxlen=TAIL_LINES)
+        try:
+            with closing(_run(client, build, buildx=buildx)) as lines:
+                for line in lines:
+                    tail.append(escape_control(_COLOR.sub("", line).expandtabs()))
+                    if not quiet:
+                        warn(tail[-1])
+        except (CommandError, OSError, ValueError) as error:
+            for line in tail if quiet else ():
+                warn(line)
+            hint = _EMULATION_HINT if any("exec format error" in line for line in tail) else ""
+            raise CommandError(
+                f"{build.where}: cannot build {build.title}: {error}\n{hint}Nothing was changed."
+            ) from None
+
+
+def _run(client: Client, build: Build, *, buildx: bool) -> Generator[str, None, None]:
+    dockerfile = read_dockerfile(build)
+    needed = buildkit_reason(build, dockerfile, os.environ)
+    remedy = classic_reason(build, os.environ) if buildx else BUILDX_ADVICE
+    if needed or not remedy:
+        with engine_socket(client) as host:
+            yield from _run_cli(host, build, needed, buildx=buildx)
+        return
+    from swarmpy.cli.commands.images import classic_build
+
+    if differences := "; ".join(classic_build.differences(build, dockerfile)):
+        warn(
+            f"Warning: {build.where}: the classic builder's result can differ from Docker Compose's: "
+            f"{escape_control(differences)}. To build with BuildKit, {remedy}."
+        )
+    try:
+        yield from classic_build.run_classic(client, build, dockerfile)
+    except CommandError as error:
+        raise CommandError(
+            f"{error}\nThe Engine's classic builder was used. Docker Compose uses BuildKit, which accepts "
+            f"more Dockerfiles and may be the cure: {remedy}."
+        ) from None
 
 
 def cli_arguments(build: Build) -> tuple[list[str], dict[str, str]]:
@@ -85,7 +126,10 @@ def cli_arguments(build: Build) -> tuple[list[str], dict[str, str]]:
         "tag": (build.image, *build.tags),
         "target": (build.target,),
         "network": (build.network,),
-        "platform": (build.platform,),
+        "platform": build.platforms,
+        "allow": build.entitlements,
+        "no-cache-filter": build.no_cache_filter,
+        "ulimit": (f"{name}={soft}:{hard}" for name, (soft, hard) in build.ulimits.items()),
         "shm-size": (str(build.shm_size or ""),),
         "cache-from": build.cache_from,
         "cache-to": build.cache_to,
@@ -110,20 +154,22 @@ def _csv(*fields: str) -> str:
     )
 
 
-def _run_cli(host: str, build: Build, reason: str) -> Generator[str, None, None]:
+def _run_cli(host: str, build: Build, reason: str, *, buildx: bool) -> Generator[str, None, None]:
     needs = f"{reason} needs BuildKit, and so the docker CLI with its buildx plugin on this host"
     if (docker := shutil.which("docker")) is None:
         raise CommandError(f"{needs}: install them")
     flags, secrets = cli_arguments(build)
     environment = {key: value for key, value in os.environ.items() if key not in _OTHER_ENGINES}
     environment |= {"DOCKER_HOST": host, "DOCKER_BUILDKIT": "1", "BUILDX_BUILDER": "default", **secrets}
+    environment["BUILDX_NO_DEFAULT_ATTESTATIONS"] = "1"  # they differ in every build, and are not pushed
+    command = [docker, "buildx", "build"] if buildx else [docker, "build"]  # CLI 20.10 has BuildKit built in
     with tempfile.TemporaryDirectory(prefix="swarmpy-") as directory:
         if build.dockerfile_inline:
             Path(directory, "Dockerfile").write_text(build.dockerfile_inline, encoding="utf-8")
         if path := f"{directory}/Dockerfile" if build.dockerfile_inline else build.dockerfile:
             flags.append(f"--file={path}")
         with subprocess.Popen(
-            [docker, "build", "--progress=plain", *flags, "--", build.context],
+            [*command, "--progress=plain", *flags, "--", build.context],
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 from typing import Any
 
 from swarmpy.cli.commands.volumes.progress import Progress
@@ -22,13 +23,25 @@ _HEADERS = {
     "Copies": "COPIES",
     "Nodes": "NODES",
     "Users": "USED BY",
+    "Platforms": "PLATFORMS",
 }
 Json = dict[str, Any]
 
 
-def push_image(client: Client, name: str, *, quiet: bool, dry_run: bool = False) -> Json:
+def push_image(
+    client: Client,
+    name: str,
+    *,
+    quiet: bool,
+    dry_run: bool = False,
+    only: Collection[str] = (),
+    sources: Collection[str] = (),
+) -> Json:
     """Push an image, showing the progress, and return its description. Raises CommandError."""
     pending, query = b"", {"name": name, "dry_run": str(dry_run)}
+    if choice := {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}:
+        require_platforms(client)
+        query |= choice
     with Progress(quiet=quiet) as progress:
         for chunk in client.stream(f"{IMAGES}/push", query, method="POST"):
             *lines, pending = (pending + chunk).split(b"\n")
@@ -42,12 +55,26 @@ def push_image(client: Client, name: str, *, quiet: bool, dry_run: bool = False)
     return dict(event)
 
 
+def require_platforms(client: Client) -> None:
+    """Raise CommandError if the daemon would ignore a choice of platforms."""
+    if (version := client.get("/swarmpy/v1/status")["version"]).startswith(("0.1.", "0.2.")):
+        raise CommandError(
+            f"a choice of platforms needs swarmpy 0.3.0, but the daemon is {version}: upgrade it"
+        )
+
+
 def push(parsed: ParsedArgs) -> int:
     """Push images, and print the pinned reference of each."""
+    only = parsed.get_list("platform")
     for name in parsed.args:
-        image = push_image(Client(parsed.host), name, quiet=parsed.get_bool("quiet"))
+        image = push_image(Client(parsed.host), name, quiet=parsed.get_bool("quiet"), only=only)
         echo(f"{image['name']}@{image['id']}")
     return 0
+
+
+def platforms_of(image: Json) -> list[Json]:
+    """Return an image's platforms. Daemons before 0.3.0 report only `platform`."""
+    return list(image.get("platforms") or [image["platform"]])
 
 
 def _short(image_id: str) -> str:
@@ -67,6 +94,10 @@ def _row(image: Json, *, full: bool) -> dict[str, str]:
         "Copies": str(len(image["copies"])),
         "Nodes": ", ".join(node["name"] for node in image["nodes"]) if full else str(len(image["nodes"])),
         "Users": ", ".join(users),
+        "Platforms": ", ".join(
+            "/".join(one[key] for key in ("os", "architecture", "variant") if key in one)
+            for one in platforms_of(image)
+        ),
     }
     return {key: escape_control(value) for key, value in row.items()}
 
@@ -77,9 +108,9 @@ def ls(parsed: ParsedArgs) -> int:
     for node in reply["unreachable"]:
         warn(escape_control(f"Warning: the images of node {node['name']} are not counted: {node['error']}"))
     rows = [_row(image, full=parsed.get_bool("no-trunc")) for image in reply["images"]]
-    print_list(
-        rows, _HEADERS, tuple(_HEADERS), format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet")
-    )
+    several = any(len(platforms_of(image)) > 1 for image in reply["images"])
+    columns = tuple(key for key in _HEADERS if several or key != "Platforms")
+    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet"))
     for image in reply["images"]:
         if not image["copies"]:
             warn(f"Warning: no reachable node stores {image['name']} ({_short(image['id'])}): push it again")

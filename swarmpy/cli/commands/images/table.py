@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL
+from swarmpy.cli.parser.values import BOOL, LIST
 
 GROUP = CommandGroup(
     "image",
@@ -16,7 +16,14 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.images.handlers:push",
             args="IMAGE [IMAGE...]",
             count=(1, -1),
-            flags=(Flag("quiet", BOOL, "Suppress progress output", short="q"),),
+            flags=(
+                Flag(
+                    "platform",
+                    LIST,
+                    "Push only these platforms, such as linux/amd64,linux/arm64. The name keeps its others",
+                ),
+                Flag("quiet", BOOL, "Suppress progress output", short="q"),
+            ),
         ),
         Command(
             "ls",

@@ -26,7 +26,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 
 IMAGE_LABEL = "com.docker.stack.image"
-PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{built_images.PUSHED_LABEL}]"
+PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{built_images.PUSHED_LABEL}"
 """Left out of plans: the label follows the image, and an image that is only planned is not pushed yet."""
 MAX_CONCURRENT_LOOKUPS = 8
 """Maximum number of concurrent registry lookups."""
@@ -102,11 +102,11 @@ def deploy(parsed: ParsedArgs) -> int:
     return 0
 
 
-def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> list[str]:
+def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
     """With --build, build the images and return their names."""
     if not parsed.get_bool("build"):
         built_images.check_pushed(client, project, name)
-        return []
+        return {}
     list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
     return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
 
@@ -116,7 +116,7 @@ def _push(
     name: str,
     stack: compose.Stack,
     auth: dict[str, str],
-    built: list[str],
+    built: built_images.Built,
     parsed: ParsedArgs,
 ) -> None:
     """Push the built images and pin their services. With --plan, nothing is pushed."""
@@ -274,7 +274,7 @@ def _print_plan(steps: list[Step]) -> None:
             count = step["restarts"]
             restarts = f" (restarts {count or 'no'} {'task' if count == 1 else 'tasks'})"
         echo(f"{_ACTION_SYMBOLS[step['action']]} {step['kind']} {step['name']}{restarts}")
-        for change in (item for item in step["changes"] if item["path"] != PUSHED_LABEL_PATH):
+        for change in (item for item in step["changes"] if not item["path"].startswith(PUSHED_LABEL_PATH)):
             echo(
                 escape_control(
                     f"    {change['path']}: {_format_value(change['old'])} -> {_format_value(change['new'])}"

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.model.images import engine_tag, pushed_id
+from swarmpy.model.images import engine_tag, pushed_id_on
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
@@ -82,7 +82,7 @@ def create_body(
     _reject_unsupported(template, spec)
     ports = _host_ports(task)
     body: dict[str, Any] = {
-        "Image": engine_tag(image_id) if (image_id := pushed_id(spec)) else spec.image,
+        "Image": engine_tag(image_id) if (image_id := pushed_id_on(spec, node.architecture)) else spec.image,
         "Env": [*spec.env, *(f"DOCKER_RESOURCE_{item.kind.upper()}={item.text}" for item in task.generic)],
         "Labels": _labels(task, spec, cluster_id),
         "Tty": spec.tty,

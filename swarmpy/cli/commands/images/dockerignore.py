@@ -1,0 +1,100 @@
+"""`.dockerignore`: selects the files of a build context as the docker CLI does for the classic builder.
+
+The Docker SDK has a matcher too, but it ignores case, and reads `**` and exceptions differently.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import warnings
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+_CLASS_MEMBER = r"(?:\\.|[^]\\-])"
+_TOKEN = re.compile(rf"\*\*/?|\\.|\[\^?+(?:{_CLASS_MEMBER}(?:-{_CLASS_MEMBER})?)++]|.", re.DOTALL)
+_WILDCARDS = {"*": "[^/]*", "?": "[^/]", "**": "(?:.*/)?", "**/": "(?:.*/)?"}
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A pattern. An `exception`, written with `!`, brings back what earlier rules left out."""
+
+    pattern: str
+    exception: bool
+    expression: re.Pattern[str]
+
+    @property
+    def has_wildcard_directory(self) -> bool:
+        """Whether the pattern can match in directories that it does not name."""
+        return "**" in self.pattern[:-2] or not set("*?[").isdisjoint(posixpath.dirname(self.pattern))
+
+
+def parse(text: str) -> list[Rule]:
+    """Return the rules of a `.dockerignore` file. Raises ValueError for a malformed pattern."""
+    rules = []
+    for number, line in enumerate(text.removeprefix("\ufeff").split("\n"), 1):
+        if line.startswith("#") or not (pattern := line.strip()):
+            continue
+        prefix, path = ("!", pattern[1:].strip()) if pattern.startswith("!") else ("", pattern)
+        path = path and (posixpath.normpath(path).lstrip("/") or "/")
+        pattern = posixpath.normpath(f"{prefix}{path}".strip())  # Docker cleans twice, so `./!a` is `!a`
+        exception, pattern = pattern.startswith("!"), pattern.removeprefix("!")
+        try:
+            if not pattern:
+                raise ValueError("`!` must be followed by a path in the context")
+            rules.append(Rule(pattern, exception, _compile(pattern)))
+        except (ValueError, re.error) as error:
+            raise ValueError(f"line {number} of .dockerignore, {line.strip()!r}: {error}") from None
+    return rules
+
+
+def exception_for(path: str) -> Rule:
+    """Return a rule that keeps one file, whatever characters its name has."""
+    return Rule(path, True, re.compile(re.escape(path)))
+
+
+def _compile(pattern: str) -> re.Pattern[str]:
+    tokens = _TOKEN.findall(pattern)
+    if "[" in tokens or "\\" in tokens:
+        raise ValueError("it has a malformed `[...]` or ends in `\\`; escape such a character with `\\`")
+    parts = list(map(_translate, tokens))
+    # `**` stands for whole directories, except at the end, and at the start of an otherwise literal pattern.
+    if tokens[-1] == "**":
+        parts[-1] = ".*"
+    elif tokens[0] == "**" and set("*?[]\\").isdisjoint(pattern[2:]):
+        parts[0] = ".*"
+    with warnings.catch_warnings(action="ignore"):  # of classes such as `[[a]`, which Python may redefine
+        return re.compile("".join(parts), re.DOTALL)
+
+
+def _translate(token: str) -> str:
+    if token.startswith("["):
+        return token
+    return _WILDCARDS.get(token) or re.escape(token[-1])
+
+
+def select(root: str, rules: Sequence[Rule]) -> Iterator[str]:
+    """Yield the relative paths below `root` that belong to the context, in order. Raises OSError."""
+    return _walk(root, "", rules, frozenset())
+
+
+def _walk(root: str, prefix: str, rules: Sequence[Rule], inherited: frozenset[int]) -> Iterator[str]:
+    """`inherited` has the indexes of the rules that matched a parent directory, and so all that is in it."""
+    with os.scandir(os.path.join(root, prefix)) as listing:
+        entries = sorted(listing, key=lambda entry: entry.name)
+    for entry in entries:
+        path, ignored, matched = prefix + entry.name, False, set(inherited)
+        for index, rule in enumerate(rules):
+            if index in inherited or (rule.exception == ignored and rule.expression.fullmatch(path)):
+                ignored = not rule.exception
+                matched.add(index)
+        if not ignored:
+            yield path
+        if entry.is_dir(follow_symlinks=False) and (not ignored or _has_exception_in(path, rules)):
+            yield from _walk(root, f"{path}/", rules, frozenset(matched))
+
+
+def _has_exception_in(directory: str, rules: Sequence[Rule]) -> bool:
+    return any(rule.exception and f"{rule.pattern}/".startswith(f"{directory}/") for rule in rules)
