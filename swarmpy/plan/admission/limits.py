@@ -74,6 +74,9 @@ def check(state: ClusterState, old: Service | None, spec: ServiceSpec) -> None:
 def limit_warnings(state: ClusterState, _old: Service | None, new: Service) -> Iterator[str]:
     """Warn about the problems that `check` lets pass, and those of only some nodes or slots."""
     spec = new.view
+    for mount in spec.task_template.container.mounts:
+        for problem in _creation_problems(mount) if mount.source else ():
+            yield f"service {new.name}: volume {mount.source} cannot be created on any node: {problem}"
     if problems := _on_all_nodes(state, spec):
         yield from (f"service {new.name}: its tasks cannot start: {problem}" for problem in problems)
     elif template.has_templates(spec.task_template.container):
@@ -239,7 +242,14 @@ def _volume_problems(mount: Mount) -> Iterator[str]:
         return
     if len(mount.source.encode()) > MAX_NAME_BYTES and "{{" not in mount.source:
         yield f"the volume's name is longer than {MAX_NAME_BYTES} characters; shorten it"
-    keys = set(driver.options if driver else ()) - {"size"}
+    if not mount.source:
+        yield from _creation_problems(mount)
+
+
+def _creation_problems(mount: Mount) -> Iterator[str]:
+    """The Engine reads the driver's options only if it has to create the volume."""
+    driver = mount.volume_options.driver_config if mount.volume_options else None
+    keys = set(driver.options if driver and driver.name in ("", "local") else ()) - {"size"}
     if unknown := keys - {"type", "device", "o"}:
         yield f"the local driver has no option {min(unknown)[:64]!r}; use type, device, o or size"
     elif keys and not keys >= {"type", "device"}:

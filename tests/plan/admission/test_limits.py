@@ -141,6 +141,11 @@ def test_a_subpath_stays_in_its_volume(subpath: str) -> None:
         Cluster().run(mount(Source="data", VolumeOptions={"Subpath": subpath}))
 
 
+def test_options_that_an_existing_volume_would_not_need_are_a_warning() -> None:
+    template = mount(Source="data", VolumeOptions={"DriverConfig": {"Options": {"type": "nfs"}}})
+    assert "volume data cannot be created" in Cluster().run(template)
+
+
 def test_a_hostname_that_is_too_long_only_somewhere_is_a_warning() -> None:
     by_node, by_slot = (
         container(Hostname="x" * 62 + text) for text in ("{{.Node.Hostname}}", "-{{.Task.Slot}}")

@@ -420,12 +420,12 @@ def test_invalid_spec_is_rejected(raw: object, kind: type[ClusterError], text: s
         container(Privileges={"NoNewPrivileges": True, "Seccomp": {"Mode": "default"}}),
         task(Resources={"SwapBytes": -1, "MemorySwappiness": 0}),
         container(Privileges={"CredentialSpec": None, "SELinuxContext": {}, "NoNewPrivileges": False}),
-        container(Env=["A={{.Node.Hostname}}"], Mounts=[{"Source": "{{.Task.Slot}}", "Target": "/x"}]),
+        container(Env=["A={{.Node.Hostname}}"], Mounts=[{"Source": "v{{.Task.Slot}}", "Target": "/x"}]),
         container(
             Mounts=[{"Type": "tmpfs", "Target": "/t"}, {"Type": "bind", "Source": "/a", "Target": "/b"}]
         ),
         task(Placement={"Constraints": ["node.labels.a != b"], "MaxReplicas": 2}),
-        task(Resources={"Limits": {"NanoCPUs": 1_000_000, "MemoryBytes": 4 * 2**20}}),
+        task(Resources={"Limits": {"NanoCPUs": 1_000_000, "MemoryBytes": 6 * 2**20}}),
         spec(Mode={"Global": {}}, UpdateConfig={"FailureAction": "pause", "Parallelism": 0, "Monitor": 1}),
         spec(
             EndpointSpec={
