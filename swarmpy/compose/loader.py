@@ -57,7 +57,7 @@ def load(
         raise ComposeError(services.where, f"there are no services to deploy; {advice}")
     dependencies.resolve(services, model["services"], context)
     model["services"] = services
-    return Project(model, list(context.warnings), interpolate, context.unresolved)
+    return Project(model, list(context.warnings), interpolate, context.unresolved, context.directory)
 
 
 def _default_file(context: Context) -> str:

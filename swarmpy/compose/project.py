@@ -33,6 +33,8 @@ class Project:
     interpolated: bool = True
     unresolved: list[str] = field(default_factory=list)
     """Locations of values that were left unparsed because interpolation was off."""
+    directory: str = "/"
+    """The project's folder: that of the first file."""
 
     @property
     def name(self) -> str:

@@ -118,7 +118,7 @@ _long_mount = record(
         "bind": record(
             {
                 "propagation": choice(*shortforms.PROPAGATIONS),
-                **ignored("create_host_path", "the path must exist on the node"),
+                "create_host_path": boolean,
                 **ignored("selinux recursive", "use `swarmpy service create --mount` for such options"),
             }
         ),
