@@ -33,6 +33,7 @@ from swarmpy.adapters.images.engine import DockerImages
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
+from swarmpy.adapters.linux.bind_sources import HostBindSources
 from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
@@ -127,6 +128,7 @@ class SystemDependencies:
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
         self.sockets = ProcSockets()
+        self.bind_sources = HostBindSources()
         overlay = KernelOverlay()
         self.network = NetworkPorts(
             overlay=overlay,

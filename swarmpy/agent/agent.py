@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.agent import journal
+from swarmpy.agent.bind_sources import BindSourceStreams
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
@@ -56,6 +57,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
@@ -203,6 +205,7 @@ class Agent:
         on_duplicate: Callable[[str], None] = lambda _error: None,
         images: ImagePorts | None = None,
         devices: HostDevices | None = None,
+        bind_sources: BindSources | None = None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
@@ -234,7 +237,7 @@ class Agent:
             devices=self._devices,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
-        handlers |= self._volumes.handlers() | self._container_handlers()
+        handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
@@ -379,10 +382,11 @@ class Agent:
 
     # ------------------------------------------------------------ components
 
-    def _container_handlers(self) -> dict[str, StreamHandler]:
-        """Return the stream handlers that report on the tasks' containers."""
+    def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
+        """Return the stream handlers that report on the tasks' containers and bind sources."""
         engine, find = self._engine, self._worker.container_of
-        return UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
+        handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
+        return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
     def _image_components(
         self, ports: ImagePorts | None, transport: RpcTransport

@@ -34,7 +34,6 @@ from swarmpy.api.resources.progress import ProgressApi
 from swarmpy.api.resources.rebalance import RebalanceApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
-from swarmpy.api.resources.stacks import StacksApi
 from swarmpy.api.resources.summary import SummaryApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
@@ -42,6 +41,7 @@ from swarmpy.api.resources.tasks import TasksApi
 from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
+from swarmpy.api.stacks.handlers import StacksApi
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER

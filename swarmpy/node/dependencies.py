@@ -24,6 +24,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.task_access import TaskAccess
@@ -71,6 +72,10 @@ class NodeDependencies(Protocol):
     @property
     def devices(self) -> HostDevices | None:
         """The devices and privileges that tasks may have; None if the node allows none."""
+
+    @property
+    def bind_sources(self) -> BindSources | None:
+        """The paths that tasks bind-mount; None in the simulator, whose nodes have no such files."""
 
     @property
     def sockets(self) -> Sockets:

@@ -115,6 +115,7 @@ class ClusterMember:
             volumes=deps.volumes,
             images=deps.images,
             devices=deps.devices,
+            bind_sources=deps.bind_sources,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,

@@ -20,6 +20,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
 from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_mode
+from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -57,6 +58,8 @@ RESTARTS = Feature("service restarts", 1)
 REBALANCE = Feature("service rebalances", 1)
 ADOPTION = Feature("reports of running tasks after a restore", 2)
 EXPORTS = Feature("exports of pushed images from Engines", 2)
+BIND_SOURCES = Feature("checks of bind sources", 2)
+NODE_SETS = Feature("constraints that list several node IDs", 2)
 
 LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, cron.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
 """The feature that each service label turns on."""
@@ -89,6 +92,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
         case commands.CreateService() | commands.UpdateService():
             spec = service_view(command.spec)
             labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
+            parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
+            labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.AutoscaleService():
             return [AUTOSCALE]

@@ -1,4 +1,4 @@
-"""Concurrent requests to the nodes of some tasks, where one node's failure does not fail the others."""
+"""Concurrent requests to several nodes, where one node's failure does not fail the others."""
 
 from __future__ import annotations
 
@@ -24,11 +24,17 @@ async def ask_nodes(state: ClusterState, tasks: Iterable[Task], ask: Ask) -> dic
     by_node: dict[str, list[str]] = {}
     for task in tasks:
         by_node.setdefault(task.node_id, []).append(task.id)
+    nodes = (node for key in by_node if (node := state.nodes.get(key)))
+    return await ask_each(nodes, lambda node: ask(node, tuple(by_node[node.id])))
+
+
+async def ask_each(nodes: Iterable[Node], ask: Callable[[Node], Awaitable[str]]) -> dict[str, str]:
+    """Call `ask`, which returns a problem or "", for each node. Return the problems by node ID."""
     problems: dict[str, str] = {}
 
     async def ask_one(node: Node) -> None:
         try:
-            problem = await ask(node, tuple(by_node[node.id]))
+            problem = await ask(node)
         except ClusterError as error:
             problem = error.message
         except RemoteError as error:
@@ -40,5 +46,5 @@ async def ask_nodes(state: ClusterState, tasks: Iterable[Task], ask: Ask) -> dic
         if problem:
             problems[node.id] = problem[:MAX_ERROR_LENGTH]
 
-    await asyncio.gather(*(ask_one(node) for key in by_node if (node := state.nodes.get(key))))
+    await asyncio.gather(*map(ask_one, nodes))
     return problems

@@ -1,4 +1,4 @@
-"""GET /services/{id}/logs and /tasks/{id}/logs, in Docker's stream format.
+"""GET /services/{id}/logs and /tasks/{id}/logs, and the logs of a stack, in Docker's stream format.
 
 Each line has an 8-byte header (stream, length), unless the task has a TTY. With `details`, each line carries
 its node, service and task IDs, from which the CLI builds its prefix.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from io import BytesIO
 from typing import Any
@@ -21,9 +21,11 @@ from swarmpy.api.context import ApiContext, Route, api_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.resources.events import parse_time_filter
 from swarmpy.model.errors import ClusterError
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.syntax.timestamps import parse_timestamp
+from swarmpy.plan.stack.model import owned
 from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.log_merge import sort_key
@@ -38,6 +40,9 @@ INCOMPLETE_WARNING = (
     "some logs could not be retrieved for the following reasons: {reasons}\n"
 )
 
+Selector = Callable[[ClusterState], list[str] | None]
+"""Returns the IDs of the services to follow, or None to end the stream."""
+
 
 class LogsApi:
     """Handlers for service and task logs."""
@@ -50,6 +55,7 @@ class LogsApi:
         return [
             ("GET", "/services/{id}/logs", self.service_logs),
             ("GET", "/tasks/{id}/logs", self.task_logs),
+            ("GET", "/swarmpy/v1/stacks/{name}/logs", self.stack_logs),
         ]
 
     async def service_logs(self, request: web.Request) -> web.StreamResponse:
@@ -60,8 +66,30 @@ class LogsApi:
         service = lookup.service(state, request.match_info["id"])
         tasks = tuple(task.id for task in state.tasks_of(service.id) if task.node_id)
         tty = service.view.task_template.container.tty
-        reader = _LogReader(control, query, state, service.id if query.follow else "")
+        reader = _LogReader(
+            control, query, state, lambda now: [service.id] if service.id in now.services else None
+        )
         return await _stream(request, reader, tasks, self._context.clock, tty=tty)
+
+    async def stack_logs(self, request: web.Request) -> web.StreamResponse:
+        """GET /swarmpy/v1/stacks/{name}/logs, always with headers. `services` selects some by
+        name. With `follow`, services deployed later are included, until the stack has none.
+        """
+        query, name = _query(request), request.match_info["name"]
+        control, wanted = self._context.control(), set(request.query.get("services", "").split(",")) - {""}
+        state = await control.read_state()
+
+        def select(current: ClusterState) -> list[str] | None:
+            found = owned(current, SERVICE, name)
+            return [item.id for item in found if not wanted or item.name in wanted] if found else None
+
+        if not (services := owned(state, SERVICE, name)):
+            raise HttpError(404, f"nothing found in stack: {name}")
+        if unknown := sorted(wanted - {service.name for service in services}):
+            raise HttpError(404, f"stack {name} has no service {unknown[0]}")
+        tasks = tuple(task.id for key in select(state) or () for task in state.tasks_of(key) if task.node_id)
+        reader = _LogReader(control, query, state, select)
+        return await _stream(request, reader, tasks, self._context.clock, tty=False)
 
     async def task_logs(self, request: web.Request) -> web.StreamResponse:
         """GET /tasks/{id}/logs."""
@@ -69,7 +97,7 @@ class LogsApi:
         control = self._context.control()
         state = await control.read_state()
         task: Task = lookup.task(state, request.match_info["id"])
-        reader = _LogReader(control, query, state, "")
+        reader = _LogReader(control, query, state, None)
         return await _stream(request, reader, (task.id,), self._context.clock, tty=task.view.container.tty)
 
 
@@ -91,13 +119,16 @@ def _query(request: web.Request) -> LogQuery:
 
 
 class _LogReader:
-    """Reads the log frames of tasks, including later tasks of `service` if it is set.
+    """Reads the log frames of tasks, including later tasks of `services` when following.
 
-    When following, it resumes after a lost node recovers.
+    When following, it also resumes after a lost node recovers.
     """
 
-    def __init__(self, control: ControlPlane, query: LogQuery, state: ClusterState, service: str) -> None:
-        self._control, self._query, self._state, self._service = control, query, state, service
+    def __init__(
+        self, control: ControlPlane, query: LogQuery, state: ClusterState, services: Selector | None
+    ) -> None:
+        self._control, self._query, self._state = control, query, state
+        self._services = services if query.follow else None
         self._frames: asyncio.Queue[list[TaskLogFrame] | None] = asyncio.Queue(MAX_BUFFERED_BATCHES)
         self._jobs: set[asyncio.Task[None]] = set()
         self._known_tasks: set[str] = set()
@@ -120,8 +151,8 @@ class _LogReader:
         """Start reading."""
         self._known_tasks.update(tasks)
         self._read(tasks, self._query)
-        if self._service:
-            self._spawn(self._follow_new_tasks())
+        if self._services:
+            self._spawn(self._follow_new_tasks(self._services))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         job = asyncio.get_running_loop().create_task(work)
@@ -150,7 +181,7 @@ class _LogReader:
                 [TaskLogFrame(tasks[0], node, service, "stderr", b"", problem=error.message)]
             )
         self._active_reads -= 1
-        if not self._active_reads and not self._service:
+        if not self._active_reads and not self._services:
             await self._frames.put(None)
 
     async def _track(self, frame: TaskLogFrame) -> bool:
@@ -184,14 +215,14 @@ class _LogReader:
             self._state = state
         return self._state
 
-    async def _follow_new_tasks(self) -> None:
-        """Start reading the service's new tasks as they are assigned, until the service is removed."""
+    async def _follow_new_tasks(self, services: Selector) -> None:
+        """Start reading the services' new tasks as they are assigned, until `services` ends the stream."""
         state, full_query = self._state, replace(self._query, tail=-1, since=0)
-        while self._service in state.services:
-            state = await self._newer_state(state.version)
+        while (ids := services(state := await self._newer_state(state.version))) is not None:
             new_tasks = tuple(
                 task.id
-                for task in state.tasks_of(self._service)
+                for key in ids
+                for task in state.tasks_of(key)
                 if task.node_id and task.id not in self._known_tasks
             )
             if new_tasks:

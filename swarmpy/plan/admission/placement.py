@@ -64,6 +64,9 @@ def _specificity(one: Constraint) -> int:
 
 def _excludes(key: str, required: Constraint, other: Constraint) -> bool:
     """Return whether every node that meets the equality `required` fails `other`."""
+    if key == "node.id":
+        wanted, listed = (set(one.value.lower().split("|")) for one in (required, other))
+        return wanted.isdisjoint(listed) if other.equal else wanted <= listed
     if key != "node.ip":
         return (required.value.lower() == other.value.lower()) != other.equal
     inner, outer = (ipaddress.ip_network(one.value, strict=False) for one in (required, other))

@@ -45,6 +45,11 @@ def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> l
     ]
 
 
+def definition_conflicts(state: ClusterState, service: Service) -> list[str]:
+    """Return the warnings about volumes that differ from a stored service's definition of them."""
+    return list(_conflicts(state, service, service)) if _requested(service) else []
+
+
 def _requested(service: Service | None) -> list[NamedVolume]:
     mounts = volume_mounts(spec_parts(service.spec)[0]) if service is not None else ()
     return [requested_volume(mount) for mount in mounts]

@@ -41,12 +41,19 @@ class Constraint:
         """Format the constraint as an expression."""
         return f"{self.key}{'==' if self.equal else '!='}{self.value}"
 
+    @property
+    def is_node_set(self) -> bool:
+        """Whether it lists several nodes, as `node.id==A|B`. Swarm has no such form."""
+        return self.key.lower() == "node.id" and "|" in self.value
+
     def matches(self, node: Node) -> bool:
         """Return whether the node satisfies the constraint. An unknown key or malformed address never
         matches.
         """
         if self.key.lower() == "node.ip":
             return self._matches_address(node.status.address)
+        if self.is_node_set:
+            return (node.id.lower() in self.value.lower().split("|")) == self.equal
         actual = lookup(self.key, node)
         return actual is not None and (actual.lower() == self.value.lower()) == self.equal
 

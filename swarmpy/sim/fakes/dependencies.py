@@ -148,7 +148,7 @@ class SimDependencies:
         self.engine = machine.make_engine()
         self.images = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = self.devices = None
+        self.task_access = self.devices = self.bind_sources = None
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

@@ -216,3 +216,19 @@ async def test_events_without_engine_and_on_workers(rig: Rig) -> None:
     assert (status, "is not responding" in body["message"]) == (503, True)
     status, body = await rig.call("POST", "/services/create", SPEC)
     assert (status, "Worker nodes can't be used" in body["message"]) == (503, True)
+
+
+async def test_stack_logs_are_framed_and_follow_later_services(rig: Rig) -> None:
+    labels, url = {"com.docker.stack.namespace": "s"}, "http://d/swarmpy/v1/stacks/s/logs?stdout=1"
+    await rig.create(Name="outside")
+    assert (await rig.call("GET", url.removeprefix("http://d")))[0] == 404
+    key = await rig.create(Labels=labels, TaskTemplate={"ContainerSpec": {"Image": "x", "TTY": True}})
+    assert (await rig.call("GET", url.removeprefix("http://d") + "&services=outside"))[0] == 404
+    reply = await rig.session.get(url + "&follow=1")
+    await rig.control.follow.put(frame(rig.control.current.tasks_of(key)[0].id, b"now\n"))
+    assert await reply.content.readexactly(12) == mux_frame(1, b"now\n")
+    await rig.create(Name="later", Labels=labels)
+    await rig.control.readers(2)
+    for name in ("web", "later"):
+        await rig.call("DELETE", f"/services/{name}")
+    assert await reply.read() == b""

@@ -49,8 +49,15 @@ def test_stack_that_fails_still_reports_a_late_conflict(
         conflicts.extend(["early", "late"])
         raise CommandError("tasks keep failing")
 
-    step = {"kind": "service", "id": "id", "name": "s_a", "action": "create", "warnings": ["early"]}
-    monkeypatch.setattr(deploy, "_send_deploy", lambda *_: [step])
+    step = {
+        "kind": "service",
+        "id": "id",
+        "name": "s_a",
+        "action": "create",
+        "changes": [],
+        "warnings": ["early"],
+    }
+    monkeypatch.setattr(deploy, "_send_deploy", lambda *_, plan: [step])
     monkeypatch.setattr(deploy, "wait_for_services", fail)
     path = tmp_path / "compose.yaml"
     path.write_text("services: {a: {image: nginx, ports: ['2222:80']}}")

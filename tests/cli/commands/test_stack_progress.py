@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.cli.commands.service import rollout as progress
 from swarmpy.cli.commands.service.rollout import RolloutProgress
-from swarmpy.cli.commands.stack import deploy
+from swarmpy.cli.commands.stack import report
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.parser.structured_values import parse_file_reference
 
@@ -126,4 +126,4 @@ def test_a_failed_rollout_points_to_where_the_cause_is(monkeypatch, status, hint
     ],
 )
 def test_a_warning_names_its_service_once(warning, text):
-    assert deploy._with_subject({"kind": "service", "name": "a"}, warning) == text
+    assert report._with_subject({"kind": "service", "name": "a"}, warning) == text

@@ -56,7 +56,7 @@ def parse_tail(text: str) -> str:
 
 def logs(parsed: ParsedArgs) -> int:
     """Print the logs of a service or a task."""
-    query = _build_query(parsed)
+    query = build_query(parsed)
     client = Client(parsed.host)
     reference = parsed.args[0]
     kind, target = _resolve_target(client, reference)
@@ -69,7 +69,13 @@ def logs(parsed: ParsedArgs) -> int:
         for chunk in chunks:
             _write(STDOUT, chunk)
         return 0
-    formatter = _LogFormatter(client, parsed, _slot_width(kind, target))
+    print_frames(client, parsed, chunks, slot_width(kind, target))
+    return 0
+
+
+def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], width: int) -> None:
+    """Print a framed log stream. `width` is that of the largest slot number. Raises CommandError."""
+    formatter = _LogFormatter(client, parsed, width)
     raw, output = parsed.get_bool("raw"), _Output()
     try:
         for stream, message in read_frames(output.flush_between(chunks)):
@@ -78,7 +84,6 @@ def logs(parsed: ParsedArgs) -> int:
             output.add(stream, message if raw else formatter.format_line(message))
     finally:
         output.flush()
-    return 0
 
 
 def _resolve_target(client: Client, reference: str) -> tuple[str, dict[str, Any]]:
@@ -92,7 +97,8 @@ def _resolve_target(client: Client, reference: str) -> tuple[str, dict[str, Any]
     raise CommandError(f"no such task or service: {reference}")
 
 
-def _build_query(parsed: ParsedArgs) -> dict[str, str]:
+def build_query(parsed: ParsedArgs) -> dict[str, str]:
+    """Return the query parameters for the flags. Raises CommandError."""
     query = {"stdout": "1", "stderr": "1", "tail": parse_tail(parsed.get_str("tail"))}
     if parsed.get_bool("details") or not parsed.get_bool("raw"):
         query["details"] = "1"
@@ -105,7 +111,7 @@ def _build_query(parsed: ParsedArgs) -> dict[str, str]:
     return query
 
 
-def _slot_width(kind: str, target: dict[str, Any]) -> int:
+def slot_width(kind: str, target: dict[str, Any]) -> int:
     """Return the width of the largest slot number."""
     if kind == "tasks":
         return len(str(target.get("Slot") or 0))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Collection
@@ -18,22 +17,22 @@ from swarmpy.cli.commands.service.port_conflicts import (
 )
 from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
-from swarmpy.cli.commands.stack import built_images
+from swarmpy.cli.commands.stack import binds, built_images, report
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
+from swarmpy.cli.commands.stack.report import Step
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.compose.scope import Scope, is_external
 
 IMAGE_LABEL = "com.docker.stack.image"
-PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{built_images.PUSHED_LABEL}"
-"""Left out of plans: the label follows the image, and an image that is only planned is not pushed yet."""
 MAX_CONCURRENT_LOOKUPS = 8
 """Maximum number of concurrent registry lookups."""
 DEPLOY_TIMEOUT = 300.0
-_ACTION_LABELS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
-_ACTION_SYMBOLS = {"create": "+", "update": "~", "remove": "-"}
-Step = dict[str, Any]
+_DEPLOYED = ("create", "update", "keep")
+RECREATE_TIMEOUT = 3600.0
+"""With --recreate, the request also lasts until the old tasks have stopped."""
 
 
 def _load_project(parsed: ParsedArgs) -> compose.Project:
@@ -70,30 +69,29 @@ def deploy(parsed: ParsedArgs) -> int:
         raise CommandError(str(error)) from None
     for warning in stack.warnings:
         warn(f"Warning: {warning}")
-    client = Client(parsed.host, timeout=DEPLOY_TIMEOUT)
+    client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _pin_images(client.host, stack.services, deployed, auth, resolve, built)
+    request = _request(project, name, stack, auth, parsed)
     if built:
-        _push(client, name, stack, auth, built, parsed)
+        _push(client, name, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
-    steps = _send_deploy(client, name, stack, auth, parsed)
-    for step in steps:
-        for warning in step["warnings"]:
-            warn(f"Warning: {_location_prefix(stack, step)}{escape_control(_with_subject(step, warning))}")
-    for orphan in sorted(deployed.keys() - {step["name"] for step in steps if step["kind"] == "service"}):
-        warn(f"Warning: service {orphan} is no longer in the file and keeps running: --prune removes it")
+    if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
+        _announce_downtime(_send_deploy(client, name, stack, request, plan=True))
+    steps = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
+    steps += _unreported_orphans(deployed, steps)
+    report.print_warnings(stack, steps)
     _warn_of_paused_updates(existing, steps)
     if parsed.get_bool("plan"):
-        _print_plan(steps)
+        report.print_plan(steps)
         return 0
-    _print_steps(steps)
-    if not any(step["action"] != "keep" for step in steps):
-        echo(f"Stack {name} is up to date")
+    report.print_steps(steps)
+    report.print_outcome(name, steps)
     if not parsed.get_bool("detach"):
-        services = [step for step in steps if step["kind"] == "service" and step["action"] != "remove"]
+        services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
         unchanged = {step["id"] for step in services if step["action"] == "keep"}
         ids = [step["id"] for step in services]
         known += (warning for step in services for warning in step["warnings"])
@@ -115,14 +113,14 @@ def _push(
     client: Client,
     name: str,
     stack: compose.Stack,
-    auth: dict[str, str],
+    request: dict[str, Any],
     built: built_images.Built,
     parsed: ParsedArgs,
 ) -> None:
     """Push the built images and pin their services. With --plan, nothing is pushed."""
     plan = parsed.get_bool("plan")
     if not plan:
-        _send_deploy(client, name, stack, auth, parsed, validate=True)  # an invalid stack must not move names
+        _send_deploy(client, name, stack, request, plan=True)  # an invalid stack must not move names
         built_images.mark_pushed(stack.services, built)
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
     for spec in stack.services:
@@ -141,33 +139,61 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
             )
 
 
-def _send_deploy(
-    client: Client,
-    name: str,
-    stack: compose.Stack,
-    auth: dict[str, str],
-    parsed: ParsedArgs,
-    *,
-    validate: bool = False,
-) -> list[Step]:
-    body = {
+def _unreported_orphans(deployed: Collection[str], steps: list[Step]) -> list[Step]:
+    """Return steps for the services that are no longer in the file, which a 0.2.0 daemon does not report."""
+    warning = "is no longer in the file and keeps running: --prune removes it"
+    return [
+        {"kind": "service", "name": name, "id": "", "action": "leave", "warnings": [warning], "differs": True}
+        for name in sorted({*deployed} - {step["name"] for step in steps if step["kind"] == "service"})
+    ]
+
+
+def _announce_downtime(steps: list[Step]) -> None:
+    """Say what the request is about to wait for."""
+    services = [step for step in steps if step["kind"] == "service"]
+    removed = {step["name"] for step in services if step["action"] == "remove"}
+    if names := sorted(removed & {step["name"] for step in services if step["action"] == "create"}):
+        echo(f"Stopping {', '.join(names)} to recreate {'it' if len(names) == 1 else 'them'}")
+
+
+def _request(
+    project: compose.Project, name: str, stack: compose.Stack, auth: dict[str, str], parsed: ParsedArgs
+) -> dict[str, Any]:
+    """Return the request's body. It shares the specs with `stack`."""
+    scope = Scope(project.model, name)
+    return {
         "Networks": stack.networks,
         "Secrets": stack.secrets,
         "Configs": stack.configs,
         "Services": stack.services,
         "RegistryAuth": auth,
         "Prune": parsed.get_bool("prune"),
+        "PruneFiles": parsed.get_bool("prune"),
+        "Recreate": parsed.get_bool("recreate"),
+        "External": [
+            f"{kind}/{scope.name(key, definition)}"
+            for kind in ("network", "secret", "config")
+            for key, definition in project.model.get(f"{kind}s", {}).items()
+            if is_external(definition)
+        ],
+        "Binds": binds.describe(project),
     }
-    query = {"plan": "true"} if validate or parsed.get_bool("plan") else None
+
+
+def _send_deploy(
+    client: Client, name: str, stack: compose.Stack, request: dict[str, Any], *, plan: bool
+) -> list[Step]:
+    """Return the steps, followed by the objects that the file no longer has."""
     try:
-        return list(client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", body, query=query)["steps"])
+        query = {"plan": "true"} if plan else None
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query=query)
     except ApiError as error:
         if "kind" not in error.details:
             if error.status == 404:
                 raise CommandError("the daemon is too old for 'swarmpy stack': upgrade it to 0.2.0") from None
             raise
         applied = [step for step in error.details["steps"] if step["action"] != "keep"]
-        _print_steps(applied)
+        report.print_steps(applied)
         maybe_partial = (
             applied or error.status == 503
         )  # without a leader, the last write may still be committed
@@ -175,19 +201,14 @@ def _send_deploy(
             "The stack may be partly deployed: deploy it again." if maybe_partial else "Nothing was changed."
         )
         raise CommandError(
-            f"{_location_prefix(stack, error.details)}{escape_control(error.text)}\n{outcome}"
+            f"{report.location_prefix(stack, error.details)}{escape_control(error.text)}\n{outcome}"
         ) from None
-
-
-def _location_prefix(stack: compose.Stack, item: Step) -> str:
-    location = stack.locations.get(f"{item['kind']}/{item['name']}")
-    return f"{location}: " if location else ""
-
-
-def _with_subject(step: Step, warning: str) -> str:
-    """Begin a warning with the step's object, unless it does already."""
-    subject = f"{step['kind']} {step['name']}"
-    return warning if warning.startswith((f"{subject}:", f"{subject} ")) else f"{subject}: {warning}"
+    if "leftovers" not in reply:
+        if request["Recreate"]:
+            raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")
+        if request["Binds"] or request["PruneFiles"]:
+            warn("Warning: a daemon before 0.3.0 checks no bind sources, and prunes only services")
+    return [*reply["steps"], *reply.get("leftovers", ())]
 
 
 def _container_spec(spec: Spec) -> Spec:
@@ -255,36 +276,3 @@ def _pin_images(
 def _pin_image(spec: Spec, image: str, platforms: Any) -> None:
     _container_spec(spec)["Image"] = image
     set_field(spec, "TaskTemplate.Placement.Platforms", platforms)
-
-
-def _print_steps(steps: list[Step]) -> None:
-    for step in steps:
-        if step["action"] != "keep":
-            id_suffix = (
-                f" (id: {step['id']})" if (step["kind"], step["action"]) == ("service", "update") else ""
-            )
-            echo(f"{_ACTION_LABELS[step['action']]} {step['kind']} {step['name']}{id_suffix}")
-
-
-def _print_plan(steps: list[Step]) -> None:
-    changed = [step for step in steps if step["action"] != "keep"]
-    for step in changed:
-        restarts = ""
-        if (step["kind"], step["action"]) == ("service", "update"):
-            count = step["restarts"]
-            restarts = f" (restarts {count or 'no'} {'task' if count == 1 else 'tasks'})"
-        echo(f"{_ACTION_SYMBOLS[step['action']]} {step['kind']} {step['name']}{restarts}")
-        for change in (item for item in step["changes"] if not item["path"].startswith(PUSHED_LABEL_PATH)):
-            echo(
-                escape_control(
-                    f"    {change['path']}: {_format_value(change['old'])} -> {_format_value(change['new'])}"
-                )
-            )
-    counts = ", ".join(
-        f"{sum(step['action'] == symbol for step in changed)} to {symbol}" for symbol in _ACTION_SYMBOLS
-    )
-    echo(f"Plan: {counts}, {len(steps) - len(changed)} unchanged. Nothing was changed.")
-
-
-def _format_value(value: Any) -> str:
-    return "(none)" if value is None else json.dumps(value, ensure_ascii=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
+from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, STRINGS, choice
 
@@ -23,8 +24,9 @@ _DEPLOY_FLAGS = (
     ),
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
-    Flag("prune", BOOL, "Remove services that are no longer in the file"),
+    Flag("prune", BOOL, "Remove the services, secrets and configs that are no longer in the file"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
+    Flag("recreate", BOOL, "Remove and create again the networks and services that cannot be updated"),
     Flag(
         "resolve-image",
         choice("always", "changed", "never"),
@@ -54,6 +56,15 @@ GROUP = CommandGroup(
             args="STACK",
             count=(1, 1),
             flags=_DEPLOY_FLAGS,
+            completes="stack",
+        ),
+        Command(
+            "logs",
+            "Fetch the merged logs of a stack's services",
+            "swarmpy.cli.commands.stack.logs:logs",
+            args="STACK [SERVICE...]",
+            count=(1, -1),
+            flags=LOGS_FLAGS,
             completes="stack",
         ),
         Command(

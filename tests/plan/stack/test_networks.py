@@ -30,4 +30,4 @@ def test_subnets_are_compared_with_those_in_use(created, desired, warns):
     subnets = desired.replace("ALLOCATED", stage.state.networks[key].subnets[0].subnet).split()
     text = json.dumps({"Name": "s_default", **network(*subnets)})
     (step,) = stack.plan(stage.now, stage.state, stack.Stack("s", networks=(text,)), "seed")
-    assert ["(subnets)" in warning for warning in step.warnings] == [True] * warns
+    assert ["(subnets)" in warning for warning in step.remaining] == [True] * warns

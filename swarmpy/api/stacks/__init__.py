@@ -1,0 +1,1 @@
+"""Stack deployment: its route, the requests to nodes before it is planned, and carrying out its steps."""

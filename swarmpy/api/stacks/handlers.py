@@ -1,0 +1,129 @@
+"""`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.errors import HttpError, http_status, plain_errors
+from swarmpy.api.resources.networks import check_name_free
+from swarmpy.api.resources.secrets_configs import split_data
+from swarmpy.api.stacks import nodes
+from swarmpy.api.stacks.apply import apply
+from swarmpy.model.commands import CreateNetwork
+from swarmpy.model.specs import (
+    NetworkSpec,
+    ServiceSpec,
+    compact_json,
+    network_view,
+    normalize_keys,
+    service_view,
+)
+from swarmpy.plan import stack as stacks
+
+MAX_BODY_BYTES = 32 * 1024 * 1024
+
+
+class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
+    networks: tuple[dict[str, Any], ...] = ()
+    secrets: tuple[dict[str, Any], ...] = ()
+    configs: tuple[dict[str, Any], ...] = ()
+    services: tuple[dict[str, Any], ...] = ()
+    registry_auth: dict[str, str] = msgspec.field(default_factory=dict)
+    """X-Registry-Auth values by service name."""
+    prune: bool = False
+    prune_files: bool = False
+    recreate: bool = False
+    external: frozenset[str] = frozenset()
+    binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
+
+
+class StacksApi:
+    """Handlers for /swarmpy/v1/stacks."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [
+            ("POST", "/swarmpy/v1/stacks/{name}/deploy", self.deploy),
+        ]
+
+    async def deploy(self, request: web.Request) -> web.Response:
+        """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
+        dry_run = body.strict_flag(request, "plan")
+        stack = _stack(request.match_info["name"], await body.read_large_object(request, MAX_BODY_BYTES))
+        control = self._context.control()
+        survey = await nodes.survey(
+            control, await control.read_state(), stack, self._context.local.view().node_id
+        )
+        state = await control.read_state()
+        applied: list[stacks.Step] = []
+        try:
+            steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
+            for step in steps:
+                if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
+                    await check_name_free(self._context, step.name)
+            if dry_run:
+                skip_default_line()
+            else:
+                changes = sum(step.command is not None or step.kind == "directory" for step in steps)
+                await audit(request, "stack deploy started", stack=stack.name, changes=changes)
+                await shielded(apply(self._context, steps, applied))
+        except stacks.StackError as error:
+            result = {"message": str(error), "kind": error.kind, "name": error.name}
+            return render.json_response(
+                {**result, "steps": list(map(render_step, applied))}, http_status(error.error)
+            )
+        listed = [render_step(step) for step in steps if step.action != "leave"]
+        leftovers = [render_step(step) for step in steps if step.action == "leave"]
+        return render.json_response({"steps": listed, "leftovers": leftovers})
+
+
+def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
+    params = body.convert(_DeployBody, raw)
+    networks = tuple(compact_json(normalize_keys(NetworkSpec, item)) for item in params.networks)
+    services = tuple(compact_json(normalize_keys(ServiceSpec, service)) for service in params.services)
+    with plain_errors():
+        names = [service_view(service).name for service in services]
+        for network in networks:
+            network_view(network)
+    if not all(names) or len(set(names)) < len(names):
+        raise HttpError(400, "each service in a stack must have a unique name")
+    files: list[tuple[Literal["secret", "config"], str, bytes]] = []
+    files += (("secret", *split_data(secret)) for secret in params.secrets)
+    files += (("config", *split_data(config)) for config in params.configs)
+    auth = [body.validate_auth(params.registry_auth.get(name, "")) for name in names]
+    return stacks.Stack(
+        name,
+        networks,
+        tuple(files),
+        tuple(zip(services, auth, strict=True)),
+        prune=params.prune,
+        prune_files=params.prune_files,
+        recreate=params.recreate,
+        external=params.external,
+        binds=params.binds,
+    )
+
+
+def render_step(step: stacks.Step) -> render.Json:
+    """Return a step as the API reports it."""
+    return {
+        "kind": step.kind,
+        "name": step.name,
+        "id": step.id,
+        "action": step.action,
+        "changes": step.differences,
+        "restarts": step.restarts,
+        "warnings": list(dict.fromkeys(step.warnings + step.remaining)),
+        "notes": step.notes,
+        "differs": bool(step.remaining),
+    }

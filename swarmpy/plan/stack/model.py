@@ -1,0 +1,119 @@
+"""The input and output of the stack planner."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+import msgspec
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.kinds import Kind
+from swarmpy.model.specs.base import UInt32
+from swarmpy.model.streams.bind_sources import Source
+from swarmpy.state.snapshot import ClusterState
+
+NAMESPACE_LABEL = "com.docker.stack.namespace"
+
+FileKind = Literal["secret", "config"]
+File = tuple[FileKind, str, bytes]
+"""The kind, spec and data of a secret or config."""
+
+
+class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """What the client knows about the source of a bind mount."""
+
+    project_path: str = ""
+    """The path relative to the project's folder; empty if it is outside."""
+    create: bool | None = None
+    """`create_host_path`, if the file sets it."""
+    has_content: bool = False
+    """Whether the client has a file there, or a directory that is not empty."""
+    data: bytes = b""
+    """The content of a file that may be sent to the nodes."""
+    uid: UInt32 = msgspec.field(default=0, name="UID")
+    gid: UInt32 = msgspec.field(default=0, name="GID")
+    mode: UInt32 = 0o444
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """The specs of a stack's objects. Services refer to networks, secrets and configs by name."""
+
+    name: str
+    networks: tuple[str, ...] = ()
+    files: tuple[File, ...] = ()
+    services: tuple[tuple[str, str], ...] = ()
+    """The spec and registry credentials of each service."""
+    prune: bool = False
+    prune_files: bool = False
+    recreate: bool = False
+    external: frozenset[str] = frozenset()
+    """`KIND/NAME` of the objects that the file declares without defining them."""
+    binds: Mapping[str, Bind] = field(default_factory=dict)
+    """By source."""
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What the nodes reported for a deployment."""
+
+    sources: Mapping[str, Mapping[str, Source]] = field(default_factory=dict)
+    """The bind sources by node ID and path. One that could not be checked is left out."""
+    problems: Mapping[str, str] = field(default_factory=dict)
+    """By node ID, why sources are left out."""
+    local_node: str = ""
+    """The ID of the manager that the client is connected to."""
+    image_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """By task ID, the paths of the volumes that only its image declares."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A changed field; None means absent."""
+
+    path: str
+    old: Any
+    new: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The action for one object: "create", "update", "remove", "keep", or "leave" for an object that the
+    stack no longer has. The last two have no command, and neither has the kind "directory".
+    """
+
+    kind: str
+    name: str
+    action: str
+    id: str
+    """The object's ID. For a directory, that of the node on which it is created."""
+    command: c.AnyCommand | None = None
+    differences: tuple[Difference, ...] = ()
+    restarts: int = 0
+    """Number of tasks that will be replaced."""
+    warnings: tuple[str, ...] = ()
+    stage: int = 0
+    """A step must be stored before any of a later stage is submitted."""
+    notes: tuple[str, ...] = ()
+    """What the step does that the file does not say, and why."""
+    remaining: tuple[str, ...] = ()
+    """How the object differs from the file after the deployment, and what to do about it."""
+    awaits_tasks: bool = False
+    """Whether the removed service's tasks must have stopped before a later stage is submitted."""
+
+
+class StackError(Exception):
+    """An object in the stack failed admission."""
+
+    def __init__(self, kind: str, name: str, error: ClusterError) -> None:
+        super().__init__(f"{kind} {name}: {error.message}")
+        self.kind, self.name, self.error = kind, name, error
+
+
+def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:
+    """Return a stack's objects of one kind, sorted by name. Old revisions are left out."""
+    latest = (state.named(kind, name) for name in sorted({item.name for item in state.table(kind)}))
+    return [item for item in latest if item and item.view.labels.get(NAMESPACE_LABEL) == namespace]

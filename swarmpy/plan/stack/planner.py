@@ -1,0 +1,39 @@
+"""The order of a deployment's steps."""
+
+from __future__ import annotations
+
+from swarmpy.model import commands as c
+from swarmpy.model.kinds import SERVICE
+from swarmpy.model.specs import service_view
+from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.stack import binds, files, networks, recreate, services
+from swarmpy.plan.stack.draft import Draft
+from swarmpy.plan.stack.model import Stack, Step, Survey, owned
+from swarmpy.state.snapshot import ClusterState
+
+
+def plan(now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey | None = None) -> list[Step]:
+    """Return the steps in submission order. New IDs derive from `seed`. Without `survey`, bind mounts are
+    left as they are. Raises StackError.
+    """
+    bound = binds.resolve(state, stack, survey) if survey else binds.Resolution(stack)
+    stack, names = bound.stack, {service_view(spec).name for spec, _ in stack.services}
+    draft = Draft(now, without_removed(state), stack, seed)
+    for step in bound.directories:
+        draft.add(step)
+    orphans = [service for service in owned(state, SERVICE, stack.name) if service.name not in names]
+    for service in orphans if stack.prune else ():
+        draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
+    if stack.recreate:
+        recreate.remove_outdated(draft, survey or Survey(), orphans if stack.prune else [])
+    for spec in stack.networks:
+        networks.ensure(draft, spec, state)
+    for file in stack.files:
+        files.ensure(draft, file, names)
+    services.deploy(draft, bound.placements)
+    files.prune(draft, state)
+    networks.list_leftovers(draft)
+    for service in () if stack.prune else orphans:
+        message = "is no longer in the file and keeps running: --prune removes it"
+        draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
+    return draft.steps

@@ -1,0 +1,262 @@
+"""Where the tasks of services with bind mounts run, and which files are sent to the nodes."""
+
+import hashlib
+import random
+
+import pytest
+
+from swarmpy.model.commands import RemoveService
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.stack import Bind, StackError
+from swarmpy.state.changes import Put
+from tests.plan.stack.harness import StackHarness, node, service
+
+EMPTY, DATA = Source(kind="directory", empty=True), Source(kind="directory", digest="new")
+OLD_DATA, NFS = Source(kind="directory", digest="old"), Source(kind="directory", shared=True)
+FILE = Source(kind="file", digest=hashlib.sha256(b"one").hexdigest())
+PATH = "/app/x"
+IN_PROJECT = {PATH: Bind(project_path="x")}
+
+
+def bind(source=PATH, *, read_only=False):
+    return {"Type": "bind", "Source": source, "Target": f"/t{source}", "ReadOnly": read_only}
+
+
+def project_file(data=b"one", **fields):
+    return {PATH: Bind(project_path="x", has_content=True, data=data, **fields)}
+
+
+def cluster(*nodes, **sources):
+    stage = StackHarness(*nodes)
+    stage.sources = {name: {PATH: source} for name, source in sources.items()}
+    return stage
+
+
+def join(stage, name):
+    stage.put(Put(node(name)))
+    stage.settle()
+
+
+def actions(steps):
+    return [(step.kind, step.action) for step in steps]
+
+
+DB, WEB = service("db", mounts=[bind()]), service("web", 3, mounts=[bind(read_only=True)])
+
+
+def test_missing_file_is_shipped_and_a_change_rolls_the_service():
+    stage = cluster(m1=FILE)
+    steps = stage.deploy(WEB, binds=project_file(uid=7, mode=0o644))
+    container = stage.state.service_named("web").view.task_template.container
+    assert actions(steps) == [("config", "create"), ("service", "create")]
+    assert [(one.path, one.target.uid, one.target.mode) for one in container.files] == [
+        ("/t/app/x", "7", 0o644)
+    ]
+    assert (container.mounts, stage.nodes_of("web")) == ((), ["m1", "w1", "w2"])
+    stage.sources = {name: {PATH: FILE} for name in ("m1", "w1", "w2")}
+    assert {step.action for step in stage.deploy(WEB, binds=project_file(uid=7, mode=0o644))} == {"keep"}
+    assert stage.deploy(WEB, binds=project_file(b"two", uid=7, mode=0o644))[-1].restarts == 3
+
+
+def test_private_file_becomes_a_secret_even_if_only_the_client_has_it():
+    assert actions(cluster().deploy(WEB, binds=project_file(mode=0o600)))[0] == ("secret", "create")
+
+
+def test_file_that_every_node_has_stays_a_bind_mount_while_a_node_is_down():
+    stage = cluster(m1=FILE, w1=FILE, w2=Source(kind="file", digest="other"))
+    [step] = stage.deploy(WEB, binds=project_file())
+    assert "on node w2 differs from the project's file" in step.warnings[0]
+    assert stage.state.service_named("web").view.task_template.placement.constraints == ()
+    stage.set_node("w2", state=NodeState.DOWN)
+    assert actions(stage.deploy(WEB, binds=project_file())) == [("service", "keep")]
+
+
+def test_file_is_shipped_once_a_node_without_it_has_joined():
+    stage = cluster(node("m1"), m1=FILE)
+    stage.deploy(WEB, binds=project_file())
+    join(stage, "w1")
+    stage.set_node("m1", availability="drain")
+    stage.settle()
+    assert "w1" not in stage.nodes_of("web")
+    stage.deploy(WEB, binds=project_file())
+    assert stage.nodes_of("web") == ["w1"] * 3
+
+
+@pytest.mark.parametrize("replicas", [4, None])
+def test_tasks_run_only_where_the_source_is_until_the_next_deployment_finds_more(replicas):
+    stage, web = cluster(m1=DATA, w1=DATA), service("web", replicas, mounts=[bind(read_only=True)])
+    assert "only on nodes m1, w1" in stage.deploy(web)[0].notes[0]
+    join(stage, "w3")
+    stage.set_node("w1", availability="drain")
+    stage.settle()
+    assert set(stage.nodes_of("web")) == {"m1"}
+    stage.sources["w3"] = {PATH: DATA}
+    [step] = stage.deploy(web)
+    assert (step.action, step.restarts) == ("update", 0)
+
+
+def test_an_old_manager_gets_constraints_that_it_understands():
+    stage = cluster(node("m1"), node("m2", level=1), node("w1"), node("w2"), m1=DATA, w1=DATA)
+    [step] = stage.deploy(WEB)
+    constraints = stage.state.service_named("web").view.task_template.placement.constraints
+    assert (constraints, "not checked" in step.warnings[0]) == (
+        ("node.id!=node-m2", "node.id!=node-w2"),
+        True,
+    )
+
+
+def test_system_path_is_assumed_on_unchecked_nodes_and_pins_nothing():
+    stage = cluster(node("m1"), node("w1", level=1))
+    stage.sources = {"m1": {"/var/log": DATA}}
+    stage.deploy(service("tool", mounts=[bind("/var/log"), bind("/var/run/docker.sock")]))
+    assert stage.state.service_named("tool").view.task_template.placement.constraints == ()
+
+
+@pytest.mark.parametrize(
+    ("wanted", "binds", "sources", "message"),
+    [
+        (WEB, IN_PROJECT, {}, "exists on no node: correct the path"),
+        (DB, {}, {}, "exists on no node: correct the path"),
+        (DB, {PATH: Bind(project_path="x", create=False)}, {}, "exists on no node"),
+        (DB, {PATH: Bind(project_path="x", has_content=True)}, {}, "exists on no node: copy it"),
+        (service("db", mounts=[bind("/app/x.conf")]), {"/app/x.conf": Bind(project_path="x")}, {}, "no node"),
+        (
+            service("db", mounts=[bind()], constraints=["node.role==worker"]),
+            {},
+            {"m1": DATA},
+            "only on node m1",
+        ),
+        (DB, {}, {"w1": DATA, "w2": OLD_DATA}, "different content on nodes w1, w2"),
+    ],
+)
+def test_refusals(wanted, binds, sources, message):
+    with pytest.raises(StackError, match=message):
+        cluster(**sources).deploy(wanted, binds=binds)
+
+
+def test_sources_on_different_nodes_are_refused():
+    stage = cluster(m1=DATA)
+    stage.sources["w1"] = {"/other": DATA}
+    with pytest.raises(StackError, match="no node has all"):
+        stage.deploy(service("web", mounts=[bind(read_only=True), bind("/other", read_only=True)]))
+
+
+def test_new_data_directory_is_created_once_for_all_services_that_mount_it():
+    stage = cluster()
+    worker = service("z", mounts=[bind()], constraints=["node.hostname==w2"])
+    steps = stage.deploy(WEB, DB, worker, binds=IN_PROJECT)
+    assert [(step.name, step.id) for step in steps if step.kind == "directory"] == [(PATH, "node-w2")]
+    assert {*stage.nodes_of("db"), *stage.nodes_of("web")} == {"w2"}
+
+
+def test_create_host_path_serves_every_node_of_a_global_service():
+    stage = cluster(w1=DATA)
+    steps = stage.deploy(service("agent", None, mounts=[bind()]), binds={PATH: Bind(create=True)})
+    assert [step.id for step in steps if step.kind == "directory"] == ["node-m1", "node-w2"]
+    assert stage.nodes_of("agent") == ["m1", "w1", "w2"]
+
+
+def test_database_waits_for_the_node_with_its_data():
+    stage = cluster(m1=EMPTY, w1=EMPTY, w2=DATA)
+    stage.deploy(DB)
+    assert stage.nodes_of("db") == ["w2"]
+    stage.set_node("w2", state=NodeState.DOWN)
+    assert actions(stage.deploy(DB)) == [("service", "keep")]
+    assert stage.nodes_of("db") == []
+    stage.submit(RemoveService(service=stage.state.service_named("db").id))
+    for other in (EMPTY, OLD_DATA):
+        stage.sources["w1"][PATH] = other
+        with pytest.raises(StackError, match="may have data on a node that was not checked"):
+            stage.deploy(DB)
+
+
+def test_database_moves_only_after_its_data():
+    stage, moved = (
+        cluster(w1=EMPTY, w2=DATA),
+        service("db", mounts=[bind()], constraints=["node.hostname==w1"]),
+    )
+    stage.deploy(DB)
+    with pytest.raises(StackError, match="its data in /app/x is on node w2"):
+        stage.deploy(moved)
+    stage.sources["w1"][PATH] = DATA
+    stage.deploy(moved)
+    assert stage.nodes_of("db") == ["w1"]
+
+
+def test_data_directory_is_not_created_again_when_it_or_the_project_has_moved():
+    stage = cluster()
+    stage.deploy(DB, binds=IN_PROJECT)
+    elsewhere = service("db", mounts=[bind() | {"Source": "/build/2/x"}])
+    with pytest.raises(StackError, match="exists on no node"):
+        stage.deploy(elsewhere, binds={"/build/2/x": Bind(project_path="x")})
+    stage.sources = {}
+    with pytest.raises(StackError, match="is gone from node m1"):
+        stage.deploy(DB, binds=IN_PROJECT)
+
+
+def test_service_of_an_older_version_is_pinned_where_it_runs_without_a_restart():
+    stage = cluster(m1=OLD_DATA, w1=DATA, w2=EMPTY)
+    unpinned = {"io.swarmpy.volume-affinity": "none"}
+    stage.deploy(service("db", mounts=[bind()], labels=unpinned))
+    before = stage.running(stage.state.service_named("db").id)
+    stage.deploy(DB)
+    assert stage.running(before[0].service_id) == before
+    assert stage.state.service_named("db").view.task_template.placement.constraints == (
+        f"node.id=={before[0].node_id}",
+    )
+
+
+def test_network_file_system_allows_failover_but_not_to_an_empty_mount_point():
+    stage = cluster(m1=EMPTY, w1=NFS, w2=NFS)
+    stage.deploy(DB)
+    [first] = stage.nodes_of("db")
+    stage.set_node(first, state=NodeState.DOWN)
+    stage.settle()
+    assert {first, *stage.nodes_of("db")} == {"w1", "w2"}
+
+
+def test_new_bind_mount_does_not_part_a_service_from_its_volume():
+    stage, volume = cluster(), {"Type": "volume", "Source": "data", "Target": "/data"}
+    stage.deploy(service("db", mounts=[volume]))
+    stage.sources = {name: {PATH: DATA} for name in {"m1", "w1", "w2"} - {*stage.nodes_of("db")}}
+    with pytest.raises(StackError, match="its volume data is on node"):
+        stage.deploy(service("db", mounts=[volume, bind(read_only=True)]))
+
+
+def test_job_does_not_run_again_because_more_nodes_have_its_source():
+    stage, job = cluster(m1=DATA), service("job", mounts=[bind(read_only=True)], Mode={"ReplicatedJob": {}})
+    stage.deploy(job)
+    stage.report(stage.tasks()[0], TaskState.COMPLETE)
+    stage.sources["w1"] = {PATH: DATA}
+    assert actions(stage.deploy(job)) == [("service", "keep")]
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_database_never_runs_without_its_data(seed):
+    """Nodes fail, join and get stale or empty copies, and the stack is removed and deployed, in any order."""
+    rng, stage, home = random.Random(seed), cluster(), None
+    for _ in range(14):
+        name = rng.choice(sorted(one.hostname for one in stage.state.nodes))
+        match rng.choice(["deploy", "deploy", "remove", "down", "up", "drain", "join", "mkdir", "copy"]):
+            case "deploy":
+                try:
+                    stage.deploy(service("db", mounts=[bind()], container={"User": name}), binds=IN_PROJECT)
+                except StackError:
+                    continue
+            case "remove" if old := stage.state.service_named("db"):
+                stage.submit(RemoveService(service=old.id))
+            case "down" | "up" as event:
+                state = NodeState.DOWN if event == "down" else NodeState.READY
+                stage.set_node(name, state=state, availability="active")
+            case "drain":
+                stage.set_node(name, availability="drain")
+            case "join":
+                join(stage, f"w{len(stage.state.nodes)}")
+            case "mkdir" | "copy" as event if home and name != home:
+                stage.sources[name] = {PATH: EMPTY if event == "mkdir" or name == "m1" else OLD_DATA}
+        stage.settle()
+        for running in stage.nodes_of("db") if stage.state.service_named("db") else ():
+            home = home or running
+            assert running == home
+            stage.sources[home] = {PATH: DATA}
