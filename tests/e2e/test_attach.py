@@ -43,6 +43,7 @@ def reaches(cluster: Cluster, node: str, name: str, other: str, address: str) ->
 
 
 @pytest.mark.destructive
+@pytest.mark.full
 def test_standalone_containers_join_resolve_and_leave(cluster: Cluster, front: str) -> None:
     cluster.docker("service", "create", "-d", "--name", "web", "--network", front, "--replicas", "2", WEB_1)
     cluster.wait_running("web", 2)

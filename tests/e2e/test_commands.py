@@ -101,6 +101,7 @@ def test_rolling_image_update(cluster: Cluster) -> None:
     assert state == "completed\n"
 
 
+@pytest.mark.full
 def test_update_to_missing_image_stops_at_most_one_task(cluster: Cluster) -> None:
     cluster.create("typo", "--replicas", "3", "--update-monitor", "1s")
     cluster.wait_running("typo", 3)
@@ -118,6 +119,7 @@ def test_update_to_missing_image_stops_at_most_one_task(cluster: Cluster) -> Non
     wait_until(lambda: cluster.swarmpy(*state).stdout == "rollback_completed\n", 30, "it is rolled back")
 
 
+@pytest.mark.full
 def test_drain_and_reactivate_node(cluster: Cluster) -> None:
     cluster.create("drain", "--mode", "global")
     cluster.wait_running("drain", 5)

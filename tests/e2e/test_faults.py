@@ -53,7 +53,8 @@ def test_writes_continue_after_leader_is_killed(cluster: Cluster) -> None:
     wait_until(lambda: cluster.nodes(other)[leader]["ManagerStatus"] == "Reachable", 30, f"{leader} is back")
 
 
-@pytest.mark.parametrize("node", [pytest.param("m2", marks=pytest.mark.full), "w1"])
+@pytest.mark.parametrize("node", ["m2", "w1"])
+@pytest.mark.full
 @pytest.mark.destructive
 def test_daemon_restart_keeps_containers(cluster: Cluster, node: str) -> None:
     cluster.create("steady", "--replicas", "2", "--constraint", f"node.hostname=={node}")

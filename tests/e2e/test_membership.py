@@ -91,6 +91,7 @@ def test_manager_survives_address_change(cluster: Cluster) -> None:
 
 
 @pytest.mark.destructive
+@pytest.mark.full
 def test_node_can_rejoin_after_leave(cluster: Cluster, outsider: str) -> None:
     assert sorted(cluster.nodes()) == ["m1", "m2", "m3", "w1"]
     assert cluster.swarmpy("info", node=outsider, check=False).returncode == 0

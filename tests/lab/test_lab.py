@@ -179,6 +179,7 @@ def test_partition_blocks_both_directions_and_heals(lab: Lab) -> None:
     wait_until(lambda: can_ping(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
+@pytest.mark.full
 def test_one_way_partition_drops_only_outbound_traffic(lab: Lab) -> None:
     assert can_ping(lab, "m1", "w1")  # fills both ARP caches
     labs.partition(lab, ["w1"], ["m1"], one_way=True)
@@ -196,6 +197,7 @@ def test_partition_survives_node_restart(lab: Lab) -> None:
     wait_until(lambda: can_ping(lab, "m1", "w1"), 10, "m1 reaches w1")  # ARP retries only once a second
 
 
+@pytest.mark.full
 def test_container_survives_engine_kill(lab: Lab) -> None:
     before = run_container(lab, "w1", "survivor")
     labs.kill(lab, lab.node("w1"), "engine")
@@ -206,6 +208,7 @@ def test_container_survives_engine_kill(lab: Lab) -> None:
     assert after == before
 
 
+@pytest.mark.full
 def test_killed_node_restarts_with_its_data(lab: Lab) -> None:
     run_container(lab, "m1", "memory")
     before = engine(lab, "m1", "info", "-f", "{{.ID}}")
