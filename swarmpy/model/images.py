@@ -16,6 +16,7 @@ import msgspec
 from swarmpy.model import platforms
 from swarmpy.model.objects import Variant
 from swarmpy.model.specs import ContainerSpec
+from swarmpy.model.syntax.grammar import short_image
 
 LABEL, PUSHED = "io.swarmpy.image", "pushed"
 PLATFORMS_LABEL = f"{LABEL}.platforms"
@@ -23,7 +24,6 @@ ENGINE_REPOSITORY = "swarmpy.invalid/pushed"
 """The repository of pushed images in an Engine. No pull can write to it, because the domain is reserved."""
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 MAX_CONFIG_BYTES = 4 << 20
-_DOCKER_HUB = re.compile(r"(?:(?:index\.)?docker\.io/)?(?:library/(?=[^/]+\Z))?")
 
 
 class RootFs(msgspec.Struct, frozen=True):
@@ -53,7 +53,7 @@ def parse_config(data: bytes) -> ImageConfig:
 
 def canonical_name(reference: str) -> str:
     """Return the NAME:TAG of a reference, in the short form that Docker displays."""
-    name = _DOCKER_HUB.sub("", reference.partition("@")[0], count=1)
+    name = short_image(reference.partition("@")[0])
     return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
 
 

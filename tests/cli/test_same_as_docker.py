@@ -432,3 +432,21 @@ def test_output_matches_docker(
         results = [(code, normalize_spec(json.loads(out)), err) if out.startswith("[") else (code, out, err)
                    for code, out, err in results]  # fmt: skip
     assert results[1] == results[0]
+
+
+@pytest.mark.parametrize(
+    "prefix", ["docker.io/library/", "index.docker.io/", "library/", "docker.io/library/a/"]
+)
+@pytest.mark.parametrize("image", ["x", f"x@{DIGEST}", f"x:1@{DIGEST}"])
+def test_an_image_is_stored_under_the_same_name(
+    prefix: str, image: str, daemon: FakeDaemon, swarmpy: Run, docker: Run
+) -> None:
+    names = []
+    for run in (docker, swarmpy):
+        daemon.cluster.services.clear()
+        done = run("service", "create", "--detach", "--no-resolve-image", prefix + image)
+        assert done.code == 0, done.err
+        names.append(
+            daemon.sent("POST", "/services/create")[-1]["body"]["TaskTemplate"]["ContainerSpec"]["Image"]
+        )
+    assert names[1] == names[0]

@@ -183,3 +183,16 @@ def test_a_stack_is_refused_if_its_image_was_pruned_after_the_push() -> None:
     assert cluster.prune() == [A]
     with pytest.raises(stack.StackError, match="was pruned"):
         steps(B)
+
+
+@pytest.mark.parametrize(
+    "prefix", ["docker.io/library/", "index.docker.io/library/", "library/", "docker.io/"]
+)
+@pytest.mark.parametrize("image", ["nginx:1", f"nginx@sha256:{A}"])
+def test_another_spelling_of_the_image_restarts_nothing(prefix: str, image: str) -> None:
+    for first, second in ((prefix + image, image), (image, prefix + image)):
+        cluster = Cluster()
+        cluster.run(first)
+        tasks = cluster.tasks("s")
+        cluster.change(second)
+        assert (cluster.container.image, cluster.tasks("s")) == (first, tasks)

@@ -6,6 +6,8 @@ import re
 import time
 from datetime import UTC, datetime
 
+from swarmpy.model.syntax.grammar import short_image
+
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB", "ZiB", "YiB")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """C0 controls except the tab, DEL, C1 controls, Unicode line separators and bidirectional controls."""
@@ -109,11 +111,7 @@ def truncate(text: str, width: int) -> str:
 
 def familiar_image(image: str) -> str:
     """Strip Docker Hub prefixes and the digest from an image reference."""
-    name = image.partition("@")[0]
-    for prefix in ("docker.io/library/", "index.docker.io/library/", "docker.io/", "index.docker.io/"):
-        if name.startswith(prefix):
-            return name[len(prefix) :]
-    return name
+    return short_image(image.partition("@")[0])
 
 
 def has_tag(image: str) -> bool:

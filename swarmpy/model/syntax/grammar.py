@@ -1,4 +1,4 @@
-"""Parsers for values that command-line flags and Compose files share: sizes, CPUs, ports, capabilities.
+"""Parsers for values that command-line flags and Compose files share, such as sizes, ports and images.
 
 Each raises ValueError with the message of the docker CLI. Slow imports are deferred, so the CLI starts fast.
 """
@@ -15,6 +15,7 @@ _RATIONAL = re.compile(r"[+-]?(?:[0-9]+/[0-9]+|[0-9]*(?:\.[0-9]*)?(?:[eE][+-]?[0
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _HOST_PORT = re.compile(r"(?:(\[.*\]|[^:\[]*):)?([^:]*)")
 _RANGE = re.compile(r"([0-9]{1,1000})(?:-([0-9]{1,1000}))?")
+_DOCKER_HUB = re.compile(r"(?:(?:index\.)?docker\.io/)?(?:library/(?=[^/]+\Z))?")
 _MAX_PORT_NUMBER = 65535
 _INT64 = 2**63
 _MAX_LENGTH = 1000
@@ -114,6 +115,11 @@ def parse_host_address(text: str) -> str:
 
     bracketed = text.startswith("[") and text.endswith("]") and ":" in text
     return text if is_interface(text) else parse_ip_address(text[1:-1] if bracketed else text)
+
+
+def short_image(reference: str) -> str:
+    """Return an image reference without Docker Hub's prefixes, as the docker CLI stores and displays it."""
+    return _DOCKER_HUB.sub("", reference, count=1)
 
 
 def normalize_capability(name: str) -> str:

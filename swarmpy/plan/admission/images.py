@@ -19,6 +19,7 @@ from swarmpy.model.images import (
     pinned_id,
 )
 from swarmpy.model.objects import Image
+from swarmpy.model.syntax.grammar import short_image
 from swarmpy.plan import images
 from swarmpy.plan.admission.validate import check_image
 from swarmpy.state.changes import Change, Delete, Put
@@ -91,11 +92,14 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
     """Pin a normalised spec to the pushed image that it names, and set or remove the label that says so.
 
     `previous` is the service's image before an update. If that stays the same, it is not looked up by name,
-    so scaling a service never changes what it runs. Raises InvalidArgument.
+    so scaling a service never changes what it runs. It also keeps its spelling, because clients differ in
+    whether they send Docker Hub's prefixes. Raises InvalidArgument.
     """
     task = spec["TaskTemplate"]
     container = task.get("ContainerSpec") or {}
     reference, labels = container.get("Image") or "", container.get("Labels") or {}
+    if previous and short_image(reference) == short_image(previous):
+        reference = container["Image"] = previous
     image = images.find(state, reference) if "@" in reference or reference != previous else None
     if image is None:
         if labels.get(LABEL) != PUSHED:

@@ -10,10 +10,11 @@ import re
 from typing import Any
 
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
-from swarmpy.cli.format.human import familiar_image, has_tag
+from swarmpy.cli.format.human import has_tag
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
+from swarmpy.model.syntax.grammar import short_image
 
 _IMAGE_REFERENCE = re.compile(
     r"(?:(?:[a-zA-Z0-9.-]+|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?"
@@ -30,10 +31,8 @@ UNRESOLVED_WARNING = (
 
 def with_default_tag(image: str) -> str:
     """Return the familiar image name, adding `:latest` if it has neither tag nor digest."""
-    if "@" in image:
-        return image
-    name = familiar_image(image)
-    return name if has_tag(name) else f"{name}:latest"
+    name = short_image(image)
+    return name if "@" in name or has_tag(name) else f"{name}:latest"
 
 
 def resolve_image(client: Client, spec: Spec, auth: str, *, query_registry: bool, previous: str = "") -> None:
