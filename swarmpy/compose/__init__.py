@@ -7,5 +7,6 @@ from swarmpy.compose.errors import ComposeError
 from swarmpy.compose.loader import load
 from swarmpy.compose.project import Project
 from swarmpy.compose.stack import Stack, convert
+from swarmpy.compose.upgrade import explain_updates
 
-__all__ = ["ComposeError", "Project", "Stack", "convert", "load"]
+__all__ = ["ComposeError", "Project", "Stack", "convert", "explain_updates", "load"]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from swarmpy.compose.errors import ComposeError, message
 
+PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 MAX_FILE_BYTES = 2 * 1024 * 1024
 MAX_VALUES = 200_000
 MAX_TEXT = 16 * 1024 * 1024
@@ -46,6 +47,14 @@ class Budget:
 
 
 @dataclass
+class ProjectName:
+    """The value that Compose gives to the variable PROJECT_NAME, and whether a file has relied on it."""
+
+    value: str = ""
+    used: bool = False
+
+
+@dataclass
 class Context:
     """What is needed to read one file. Copies for other files share the warnings and the budget."""
 
@@ -57,6 +66,21 @@ class Context:
     unresolved: list[str] = field(default_factory=list)
     """Locations of values that were left unparsed because interpolation is off."""
     budget: Budget = field(default_factory=Budget)
+    project_name: ProjectName = field(default_factory=ProjectName)
+
+    def lookup(self, name: str, where: str, *, has_default: bool = False) -> str | None:
+        """The value of a variable, or None. PROJECT_NAME is the project's name, unless the user sets it."""
+        value, project = self.variables.get(name), self.project_name.value
+        if name != PROJECT_NAME or not project or value == project:
+            return value
+        if value is None and not has_default:
+            self.project_name.used = True
+            return project
+        effect = "takes its default" if value is None else "keeps the value that you set"
+        self.warn(
+            where, f"{name} {effect}, as in `docker stack deploy`; `docker compose -p {project}` sets it"
+        )
+        return value
 
     def warn(self, where: str, text: str) -> None:
         """Record a warning."""

@@ -18,7 +18,8 @@ CONDITIONS = {
 def resolve(services: Section, defined: Section, context: Context) -> None:
     """Check `depends_on` in the selected `services`, and drop optional dependencies that are not among them.
 
-    `defined` also has the services of other profiles. Raises ComposeError.
+    Services whose completion is awaited become jobs. `defined` also has the services of other profiles.
+    Raises ComposeError.
     """
     for name, service in services.items():
         if "depends_on" not in service:
@@ -40,19 +41,27 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
                 raise ComposeError(
                     where, f"{quote(name)} depends on missing service {quote(target)}; {advice}"
                 )
-            if target in services:
-                _check_mode(where, target, services[target], entry.get("condition", ""))
+            if target in services and CONDITIONS.get(entry.get("condition", "")) == dependencies.COMPLETED:
+                _make_job(target, services[target], context)
     graph = {name: service.get("depends_on", ()) for name, service in services.items()}
     if cycle := dependencies.find_cycle(graph):
         raise ComposeError(graph[cycle[0]].at(cycle[1]), dependencies.cycle_message(cycle))
 
 
-def _check_mode(where: str, name: str, service: Section, condition: str) -> None:
-    mode = service.get("deploy", {}).get("mode") or "replicated"
-    if CONDITIONS.get(condition) == dependencies.COMPLETED and mode in ("replicated", "global"):
-        raise ComposeError(
-            where, f"service {quote(name)} never completes; give it `deploy: {{mode: replicated-job}}`"
-        )
+def _make_job(name: str, service: Section, context: Context) -> None:
+    """Turn a service whose completion is awaited into a job. As in Compose, it is tried once by default."""
+    deploy = service.get("deploy", Section(service.where)).clone()
+    if (mode := deploy.get("mode") or "replicated") not in ("replicated", "global"):
+        return
+    deploy["mode"] = f"{mode}-job"
+    for key in ("update_config", "rollback_config"):
+        if deploy.pop(key, None) is not None:
+            context.warn(
+                deploy.at(key), f"services.{name}.deploy.{key} is ignored: the service runs as a job"
+            )
+    if not service.get("restart") and "restart_policy" not in deploy:
+        service["restart"] = "no"
+    service["deploy"] = deploy
 
 
 def label(service: Section, scope: Scope) -> dict[str, str]:

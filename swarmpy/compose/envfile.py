@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import ChainMap
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -21,10 +22,15 @@ _REST = re.compile(r"[^\n]*")
 _ESCAPES = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 
 
-def read_dotenv(text: str, name: str, context: Context) -> dict[str, str]:
-    """Read as Compose does: quotes, escapes, comments, `export`, multi-line values and variables."""
+def read_dotenv(
+    text: str, name: str, context: Context, earlier: Mapping[str, str] | None = None
+) -> dict[str, str]:
+    """Read as Compose does: quotes, escapes, comments, `export`, multi-line values and variables.
+
+    A variable comes from the context, or else from a previous line, or else from the `earlier` files.
+    """
     result: dict[str, str] = {}
-    scope = replace(context, variables=ChainMap(context.variables, result))  # type: ignore[arg-type]  # read only
+    scope = replace(context, variables=ChainMap(context.variables, result, earlier or {}))  # type: ignore[arg-type]  # read only
     position, counted, line = 0, 0, 1
     while (position := _end(_BLANK, text, position)) < len(text):
         line += text.count("\n", counted, position)
@@ -77,22 +83,27 @@ def read_literal(text: str, name: str, context: Context) -> dict[str, tuple[str,
     return result
 
 
-def read_env_file(text: str, name: str, syntax: str, context: Context) -> dict[str, str]:
-    """Read a service's `env_file`. `syntax` is `compose`, `raw`, or `auto` for the short form."""
+def read_env_file(
+    text: str, name: str, syntax: str, context: Context, earlier: Mapping[str, str]
+) -> dict[str, str]:
+    """Read a service's `env_file`. `syntax` is `compose`, `raw`, or `auto` for the short form.
+
+    Compose's syntax can refer to the variables of `earlier` files.
+    """
     if syntax == "compose":
-        return read_dotenv(text, name, context)
+        return read_dotenv(text, name, context, earlier)
     literal = read_literal(text, name, context)
     if isinstance(literal, int):
         if syntax == "raw":
             raise ComposeError(f"{name}:{literal}", "invalid variable name; write NAME=VALUE without spaces")
-        return read_dotenv(text, name, context)
+        return read_dotenv(text, name, context, earlier)
     if syntax == "auto":
         _warn_of_differences(literal, name, context)
     return {key: value for key, (value, _) in literal.items()}
 
 
 def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context: Context) -> None:
-    quiet = replace(context, warnings={})
+    quiet = replace(context, warnings={}, project_name=replace(context.project_name))
     for key, (value, line) in literal.items():
         other = None
         with suppress(ComposeError):

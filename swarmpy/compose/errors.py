@@ -17,6 +17,7 @@ class ComposeError(Exception):
 
     def __init__(self, where: str, text: str) -> None:
         super().__init__(message(where, text))
+        self.where, self.text = where, text
 
 
 def quote(text: str) -> str:

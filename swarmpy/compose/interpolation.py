@@ -58,7 +58,8 @@ class _Expansion:
                 self.where,
                 "invalid variable reference; write ${NAME} or ${NAME:-default}, or `$$` for a literal `$`",
             )
-        value = self.context.variables.get(name)
+        has_default = operator[-1] == "-"
+        value = self.context.lookup(name, self.where, has_default=has_default) if used else None
         if operator == "}":
             if value is None and used:
                 self.context.warn(self.where, f"variable {name} is not set; using an empty string")

@@ -4,22 +4,27 @@ env files."""
 from __future__ import annotations
 
 import os
+import re
+from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from swarmpy.compose import dependencies, document, schema
 from swarmpy.compose.build import set_default_context
-from swarmpy.compose.context import Context, display_name
+from swarmpy.compose.context import PROJECT_NAME, Context, display_name
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
-from swarmpy.compose.merge import KINDS, merge_files, merge_service
+from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
 from swarmpy.compose.project import Project
-from swarmpy.compose.readers import Section
+from swarmpy.compose.readers import Section, string
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 MAX_CHAIN = 16
 """Maximum depth of `include`, and of `extends`."""
+_OVERRIDE_FILES = tuple(name.replace(".", ".override.") for name in DEFAULT_FILES)
+_File = tuple[str, document.Node]
+"""A file's path and its parsed content."""
 
 
 def load(
@@ -29,18 +34,57 @@ def load(
     env_files: Sequence[str] = (),
     profiles: Sequence[str] = (),
     interpolate: bool = True,
+    name: str = "",
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
-    Variables come from `environ`, then from `env_files` or else the `.env` beside the first file.
+    Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
+    the stack's name, if it is known.
     """
     context = Context(environ, interpolate=interpolate)
-    files = files or [_default_file(context)]
+    by_default, files = not files, files or [_default_file(context)]
     context = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
-    model = _load_files(files, context, "", ())
+    for variable, flag, given in (
+        ("COMPOSE_FILE", "-c", not by_default),
+        ("COMPOSE_ENV_FILES", "--env-file", env_files),
+    ):
+        if context.variables.get(variable) and not given:
+            context.warn(f"{display_name(files[0])}:1", f"{variable} is not read; name the files with {flag}")
+    parsed = [(path, _parse(path, "", context)) for path in files]
+    context.project_name.value = name or _project_name(parsed, context)
+    model = _load_files(parsed, context, "", ())
     active = set(profiles) or {
-        name.strip() for name in context.variables.get("COMPOSE_PROFILES", "").split(",")
+        word.strip() for word in context.variables.get("COMPOSE_PROFILES", "").split(",")
     }
+    defined = model.get("services", {})
+    model["services"] = _select_services(model, active, environ, context)
+    inactive = [service for key, service in defined.items() if key not in model["services"]]
+    _warn_of_relative_devices(model, context)
+    return Project(
+        model,
+        list(context.warnings),
+        interpolate,
+        context.unresolved,
+        context.directory,
+        context.project_name.used,
+        inactive,
+    )
+
+
+def _project_name(files: Sequence[_File], context: Context) -> str:
+    """The name that Compose gives a project without `-p`."""
+    if name := context.variables.get(PROJECT_NAME):
+        return name
+    roots = (root.value for _, root in reversed(files) if isinstance(root.value, dict))
+    written = next((root["name"] for root in roots if "name" in root and root["name"].value), None)
+    name = string(written, "name", context) if written else ""
+    return re.sub(r"[^a-z0-9_-]", "", (name or os.path.basename(context.directory)).lower()).lstrip("_-")
+
+
+def _select_services(
+    model: Section, active: set[str], environ: Mapping[str, str], context: Context
+) -> Section:
+    """The services of the `active` profiles, with their env files and dependencies resolved."""
     services = Section(model.at("services"))
     for name, definition in model.get("services", {}).items():
         service = definition.clone()
@@ -56,8 +100,19 @@ def load(
         advice = "select a profile with --profile" if model.get("services") else "add one under `services`"
         raise ComposeError(services.where, f"there are no services to deploy; {advice}")
     dependencies.resolve(services, model["services"], context)
-    model["services"] = services
-    return Project(model, list(context.warnings), interpolate, context.unresolved, context.directory)
+    return services
+
+
+def _warn_of_relative_devices(model: Section, context: Context) -> None:
+    for name, volume in model.get("volumes", {}).items():
+        options = volume.get("driver_opts", {})
+        is_bind = {"bind", "rbind"}.intersection(options.get("o", "").split(","))
+        if is_bind and not options.get("device", "/").startswith(("/", "$", "{{")):
+            context.warn(
+                options.at("device"),
+                f"the device of volume {quote(name)} stays relative, as in `docker stack deploy`; Compose "
+                f"makes it {context.path(options['device'])}. Write an absolute path on the nodes",
+            )
 
 
 def _default_file(context: Context) -> str:
@@ -67,8 +122,7 @@ def _default_file(context: Context) -> str:
         raise ComposeError("", f"no Compose file in the working directory ({names}); name one with -c")
     if len(found) > 1:
         context.warn(f"{found[0]}:1", f"using this file, not {', '.join(found[1:])}; choose with -c")
-    stem, extension = os.path.splitext(found[0])
-    if os.path.isfile(override := f"{stem}.override{extension}"):
+    for override in filter(os.path.isfile, _OVERRIDE_FILES):
         context.warn(f"{override}:1", f"this file is not read; to apply it, pass -c {found[0]} -c {override}")
     return found[0]
 
@@ -96,20 +150,22 @@ def _check_chain(chain: tuple[str, ...], link: str, key: str, where: str) -> Non
         raise ComposeError(where, f"`{key}` is nested more than {MAX_CHAIN} deep; shorten the chain")
 
 
-def _load_files(paths: Sequence[str], context: Context, where: str, chain: tuple[str, ...]) -> Section:
+def _load_files(files: Sequence[_File], context: Context, where: str, chain: tuple[str, ...]) -> Section:
     """Load one project: a file and its overrides. `chain` holds the files that include it."""
     result: Section | None = None
-    for path in paths:
+    for path, root in files:
         real = os.path.realpath(path) if os.path.exists(path) else path
         _check_chain(chain, real, "include", where)
-        model: Section = schema.compose_file(_parse(path, where, context), "", context)
+        model: Section = schema.compose_file(root, "", context)
+        included = Section()
+        for entry in model.pop("include", ()):
+            _include(included, entry, context, (*chain, real))
+        _add_included(model, included, context)
         if "services" in model:
             extender = _Extender(real, model["services"], context)
             model["services"] = model["services"].clone()
             for name in model["services"]:
                 model["services"][name] = extender.resolve(real, name, context, ())
-        for entry in model.pop("include", ()):
-            _include(model, entry, context, (*chain, real))
         result = model if result is None else merge_files(result, model, context)
     if result is None:
         raise ComposeError(where, "`include` names no file; add a path")
@@ -118,11 +174,21 @@ def _load_files(paths: Sequence[str], context: Context, where: str, chain: tuple
     return result
 
 
+def _add_included(model: Section, included: Section, context: Context) -> None:
+    """Add the included definitions to a file's own, which override them."""
+    for kind, definitions in included.items():
+        own = model.setdefault(kind, Section(definitions.where))
+        for name, definition in definitions.items():
+            if name not in own.tags and own.setdefault(name, definition) != definition:
+                own[name] = merge_included(kind, definition, own[name], context)
+
+
 def _include(model: Section, entry: Section, parent: Context, chain: tuple[str, ...]) -> None:
-    """Add the definitions of an included project to `model`."""
+    """Add the definitions of an included project to those of the other included projects, in `model`."""
     directory = entry.get("project_directory") or os.path.dirname(next(iter(entry["path"]), ""))
     context = _project_context(parent, directory, entry.get("env_file", ()), entry.where)
-    included = _load_files(entry["path"], context, entry.where, chain)
+    files = [(path, _parse(path, entry.where, context)) for path in entry["path"]]
+    included = _load_files(files, context, entry.where, chain)
     for service in included.get("services", {}).values():
         # Env files are read after merging, but with the variables of the project that names them.
         for env_file in service.get("env_file", ()):
@@ -192,29 +258,45 @@ class _Extender:
         return real
 
 
-def _read_layer(entry: Section, context: Context) -> Mapping[str, str | None]:
-    """The variables of one `env_file` entry."""
+def _read_layer(
+    entry: Section, earlier: Section, written: Mapping[str, str | None], context: Context
+) -> Mapping[str, str | None]:
+    """The variables of one `env_file` entry. It can refer to the `written` and `earlier` ones."""
     if "values" in entry:
         return dict(entry["values"])
     if not entry.get("required", True) and not os.path.exists(entry["path"]):
         return {}
     text = context.read(entry["path"], entry.where)
     syntax = entry.get("format") or "compose"
-    values = read_env_file(text, display_name(entry["path"]), syntax, entry.get("context", context))
+    project = entry.get("context", context)
+    known = {key: value for key, value in written.items() if value is not None}
+    scope = replace(project, variables=ChainMap(project.variables, known))
+    values = read_env_file(text, display_name(entry["path"]), syntax, scope, earlier)
     return values if context.interpolate else {key: value.replace("$", "$$") for key, value in values.items()}
 
 
 def _resolve_environment(service: Section, environ: Mapping[str, str], context: Context) -> None:
     """Fold `env_file` into `environment`, and fill in variables that have no value."""
     result = Section(service.at("environment"))
+    written = service.get("environment", {})
+    inherited = Section()
     for entry in service.pop("env_file", ()):
-        result.update(_read_layer(entry, context))
-    result.update(service.get("environment", {}))
+        layer = _read_layer(entry, result, written, context)
+        if "values" in entry:
+            inherited = Section(entry.where, **(inherited | entry["values"]))
+        result.update(layer)
+    result.update(written)
+    for key in (key for key in inherited if key not in written and result[key] != inherited[key]):
+        context.warn(
+            inherited.where,
+            f"this env_file overrides {quote(key)} in an earlier file's `environment`, as in `docker stack "
+            "deploy`; in Compose, `environment` wins. Set it in one place",
+        )
     if "" in result:
         raise ComposeError(result.where, "an environment variable has no name; write NAME=VALUE")
     for key, value in result.items() if context.interpolate else ():
         if value is None:
-            result[key] = context.variables.get(key)
+            result[key] = context.lookup(key, result.where)
         elif not value and environ.get(key):
             result[key] = environ[key]
             context.warn(

@@ -5,8 +5,9 @@ Mappings merge by key and lists are appended, except as listed below. Inputs are
 
 from __future__ import annotations
 
+import posixpath
 import re
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any
 
 from swarmpy.compose.context import Context
@@ -15,7 +16,7 @@ from swarmpy.compose.readers import Section
 KINDS = ("services", "networks", "volumes", "secrets", "configs")
 _REPLACED = {("command",), ("entrypoint",), ("healthcheck", "test")}
 _FREE_FORM = {"labels", "sysctls", "options", "driver_opts"}
-_ZERO_COUNTS = {"replicas", "parallelism", "max_attempts", "retries"}
+_ZERO_COUNTS = {"replicas", "parallelism", "max_attempts", "retries", "scale"}
 _DURATIONS = {
     "stop_grace_period",
     "interval",
@@ -37,6 +38,18 @@ _IDENTITY: dict[tuple[str, ...], Callable[[Section], Hashable]] = {
     ("configs",): lambda reference: reference["source"],
 }
 """Lists in which an entry replaces the earlier entries that have the same identity."""
+_IN_COMPOSE = _IDENTITY | {
+    ("ports",): lambda port: (
+        port.get("host_ip"),
+        port.get("published"),
+        port["target"],
+        port.get("protocol") or "tcp",
+    ),
+    ("volumes",): lambda mount: posixpath.normpath(mount["target"]),
+    ("secrets",): lambda item: posixpath.join("/run/secrets", item.get("target") or item["source"]),
+    ("configs",): lambda item: posixpath.join("/", item.get("target") or item["source"]),
+}
+"""The identities that Compose uses."""
 
 Combine = Callable[[str, Any, Any], Any]
 
@@ -53,15 +66,27 @@ def _merge(base: Section, override: Section, combine: Combine) -> Section:
     return result
 
 
-def _merge_list(base: list[Any], override: list[Any], path: tuple[str, ...]) -> list[Any]:
+def _merge_list(base: list[Any], override: list[Any], path: tuple[str, ...], context: Context) -> list[Any]:
     if path not in _IDENTITY:
         return base + override
 
-    def identity(entry: Any) -> Hashable:
-        return entry if isinstance(entry, str) else _IDENTITY[path](entry)
+    def identities(entry: Any) -> list[Hashable]:
+        return [entry if isinstance(entry, str) else table[path](entry) for table in (_IDENTITY, _IN_COMPOSE)]
 
-    replaced = set(map(identity, override))
-    return [entry for entry in base if identity(entry) not in replaced] + override
+    by_docker = {identities(entry)[0]: entry for entry in override}
+    by_compose = {identities(entry)[1] for entry in override}
+    kept = []
+    for entry in base:
+        docker, compose = identities(entry)
+        if docker in by_docker and compose not in by_compose:
+            context.warn(
+                by_docker[docker].where,
+                f"this entry of {path[0]} replaces the one at {entry.where}, as in `docker stack deploy`; "
+                "Compose keeps both",
+            )
+        if docker not in by_docker and compose not in by_compose:
+            kept.append(entry)
+    return kept + override
 
 
 def _replaces(path: tuple[str, ...], base: Any, override: Any) -> bool:
@@ -90,18 +115,27 @@ def merge_service(base: Section, override: Section, context: Context, *, extends
         def combine(key: str, first: Any, second: Any) -> Any:
             path = (*parent, key)
             if not extends and _is_skipped(path, second, context):
-                if first and (path in _REPLACED or not isinstance(first, list)):
+                is_lost = first != second if path[0] == "environment" else first
+                if is_lost and (path in _REPLACED or not isinstance(first, list)):
                     context.warn(
                         new.at(key),
                         f"an empty, zero or false {'.'.join(path)} does not override an earlier file, as in "
                         "`docker stack deploy`; tag it with !override",
                     )
                 return first
-            if _replaces(path, first, second) or (not extends and path[::2] == ("networks", "aliases")):
+            if not extends and path[::2] == ("networks", "aliases"):
+                if lost := [alias for alias in first if alias not in second]:
+                    context.warn(
+                        new.at(key),
+                        f"these aliases replace {', '.join(lost)}, as in `docker stack deploy`; Compose "
+                        "keeps both. Repeat them here, or tag the list with !override",
+                    )
+                return second
+            if _replaces(path, first, second):
                 return second
             if isinstance(first, Section):
                 return section(first, second, path)
-            return _merge_list(first, second, path) if isinstance(first, list) else second
+            return _merge_list(first, second, path, context) if isinstance(first, list) else second
 
         return _merge(old, new, combine)
 
@@ -116,7 +150,7 @@ def _override_service(base: Section, override: Section, context: Context) -> Sec
         # In Docker, a later file's env_file wins over an earlier file's environment.
         base = base.clone()
         earlier = base["environment"]
-        base["env_file"] = [*base.get("env_file", []), Section(base.where, values=earlier)]
+        base["env_file"] = [*base.get("env_file", []), Section(override.at("env_file"), values=earlier)]
         shared = {key: earlier[key] for key in override.get("environment", ()) if key in earlier}
         base["environment"] = Section(earlier.where, **shared)
     result = merge_service(base, override, context)
@@ -128,12 +162,56 @@ def _override_service(base: Section, override: Section, context: Context) -> Sec
     return result
 
 
+def _replace_definition(path: str, base: Section, override: Section, context: Context) -> Section:
+    """Replace a network, volume, secret or config, and warn of the settings that Compose would keep."""
+    if lost := list(_lost_keys(base, override)):
+        context.warn(
+            override.where,
+            f"{path} replaces its definition at {base.where}, as in `docker stack deploy`, and loses "
+            f"{', '.join(lost)}; Compose keeps them. Repeat them here, or tag the definition with !override",
+        )
+    return override
+
+
+def _lost_keys(base: Section, override: Section) -> Iterator[str]:
+    for key, value in base.items():
+        if key in override.tags or value is False:
+            continue
+        if (
+            isinstance(value, Section)
+            and value
+            and isinstance(other := override.get(key, Section()), Section)
+        ):
+            yield from (f"{key}.{inner}" for inner in _lost_keys(value, other))
+        elif key not in override or (isinstance(value, list) and value != override[key]):
+            yield key
+
+
+def _merge_deeply(base: Section, override: Section) -> Section:
+    return _merge(
+        base,
+        override,
+        lambda _, old, new: _merge_deeply(old, new) if type(old) is type(new) is Section else new,
+    )
+
+
 def merge_files(base: Section, override: Section, context: Context) -> Section:
     """Apply an override file. Services merge; a network, volume, secret or config is replaced whole."""
 
     def combine(kind: str, first: Any, second: Any) -> Any:
+        if kind not in KINDS:
+            return second
         if kind == "services":
             return _merge(first, second, lambda _, old, new: _override_service(old, new, context))
-        return _merge(first, second, lambda _, _old, new: new) if kind in KINDS else second
+        return _merge(
+            first, second, lambda key, old, new: _replace_definition(f"{kind}.{key}", old, new, context)
+        )
 
     return _merge(base, override, combine)
+
+
+def merge_included(kind: str, included: Section, own: Section, context: Context) -> Section:
+    """Merge a file's definition onto the one that it includes, by Compose's rules."""
+    if kind == "services":
+        return merge_service(included, own, context, extends=True)
+    return _merge_deeply(included, own)

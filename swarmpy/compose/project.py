@@ -35,6 +35,10 @@ class Project:
     """Locations of values that were left unparsed because interpolation was off."""
     directory: str = "/"
     """The project's folder: that of the first file."""
+    uses_name: bool = False
+    """Whether the project's name was substituted for COMPOSE_PROJECT_NAME."""
+    inactive: list[Section] = field(default_factory=list, repr=False)
+    """The services whose profiles are not selected."""
 
     @property
     def name(self) -> str:

@@ -258,6 +258,20 @@ def ignored(keys: str, reason: str) -> dict[str, Reader]:
     return dict.fromkeys(keys.split(), read)
 
 
+def lenient(reader: Reader) -> Reader:
+    """Like `reader`, but a value that it rejects is left out with a warning."""
+
+    def read(node: Node, path: str, context: Context) -> Any:
+        try:
+            return reader(node, path, context)
+        except ComposeError as error:
+            context.budget.spend(node.where, 0)  # an exhausted budget remains an error
+            context.warn(error.where, f"{path} is ignored: {error.text.replace(f' for {path};', ';')}")
+            return None
+
+    return read
+
+
 def refused(keys: str, reason: str) -> dict[str, Reader]:
     """Fields for the space-separated `keys`, which are errors."""
 

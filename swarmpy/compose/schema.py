@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import build, devices, shortforms
+from swarmpy.compose import build, devices, equivalents, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.compose.dependencies import CONDITIONS
 from swarmpy.compose.document import Node
@@ -23,6 +23,7 @@ from swarmpy.compose.readers import (
     duration,
     ignored,
     integer,
+    lenient,
     named,
     pairs,
     parsed,
@@ -68,15 +69,6 @@ def _restart_text(text: str) -> str:
     return text
 
 
-def _restart(node: Node, path: str, context: Context) -> Any:
-    value = parsed(_restart_text, "use no, always, unless-stopped or on-failure[:N]")(node, path, context)
-    if value in ("", "no", "false"):
-        context.warn(node.where, f"{path} is ignored: set deploy.restart_policy.condition to none instead")
-    else:
-        context.warn(node.where, f"{path} is used as the restart policy unless deploy.restart_policy is set")
-    return value
-
-
 _long_port = record(
     {
         "target": integer(1, 65535),
@@ -98,6 +90,8 @@ def _port(node: Node, path: str, context: Context) -> list[Any]:
     else:
         ports = shortforms.port(node, path, context)
     context.budget.spend(node.where, len(ports))
+    if len(ports) > 1 and ports[0]["target"] == ports[1]["target"]:
+        context.warn(node.where, f"{path} publishes every port of the range; Compose picks one of them")
     for port in ports:
         if isinstance(port, Section) and port.get("host_ip") in ("0.0.0.0", "::"):  # noqa: S104 - not a bind
             del port["host_ip"]
@@ -106,6 +100,16 @@ def _port(node: Node, path: str, context: Context) -> list[Any]:
 
 def _ports(node: Node, path: str, context: Context) -> list[Any]:
     return [port for ports in sequence(_port)(node, path, context) for port in ports]
+
+
+def _entrypoint(node: Node, path: str, context: Context) -> Any:
+    if not (words := shortforms.command(node, path, context)):
+        context.warn(
+            node.where,
+            f"an empty {path} keeps the image's, as in `docker stack deploy`; Compose removes it. "
+            'To remove it, write `entrypoint: [""]`',
+        )
+    return words
 
 
 _long_mount = record(
@@ -119,7 +123,8 @@ _long_mount = record(
             {
                 "propagation": choice(*shortforms.PROPAGATIONS),
                 "create_host_path": boolean,
-                **ignored("selinux recursive", "use `swarmpy service create --mount` for such options"),
+                "recursive": lenient(choice("enabled", "disabled", "writable", "readonly")),
+                **ignored("selinux", _UNSUPPORTED),
             }
         ),
         "volume": record(
@@ -240,16 +245,17 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **dict.fromkeys(("cap_add", "cap_drop", "profiles"), _strings),
     **dict.fromkeys(("dns", "dns_search"), _one_or_more),
     **dict.fromkeys(("mem_limit", "mem_reservation", "shm_size"), size),
-    **dict.fromkeys(("command", "entrypoint"), shortforms.command),
     **dict.fromkeys(("labels", "sysctls"), pairs()),
     **dict.fromkeys(("secrets", "configs"), sequence(_file_reference)),
     "build": build.section,
+    "command": shortforms.command,
     "cpus": cpus,
     "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
     "depends_on": short_or_long(_short_dependencies, named(_dependency)),
     "deploy": _deploy,
     "device_cgroup_rules": sequence(devices.cgroup_rule),
     "devices": sequence(devices.device),
+    "entrypoint": _entrypoint,
     "env_file": sequence(short_or_long(_short_env_file, _env_file), single=True),
     "environment": pairs(None),
     "extends": shorthand("service", record({"service": string, "file": _path}, "service")),
@@ -260,24 +266,22 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "oom_score_adj": integer(-1000, 1000),
     "pids_limit": _limit,
     "ports": _ports,
-    "restart": _restart,
+    "restart": parsed(_restart_text, "use no, always, unless-stopped or on-failure[:N]"),
     "stop_grace_period": duration,
     "ulimits": named(build.ulimit),
     "volumes": sequence(_mount),
     NAME_KEY: string,
     DEFAULT_NETWORK_KEY: boolean,
-    **ignored("container_name", "containers are named after their tasks"),
-    **ignored("expose links external_links", "services on one network reach each other by name on all ports"),
-    **ignored("network_mode", "use `networks`; for the host network, an external network named host"),
-    **ignored("scale", "use deploy.replicas"),
-    **ignored("tmpfs", "use `volumes` with `type: tmpfs`"),
-    **ignored("label_file", "use `labels`"),
-    **ignored("cpu_count cpu_percent cpu_period cpu_quota cpu_shares", "use deploy.resources"),
+    **equivalents.FIELDS,
+    **ignored("container_name", "if other services use this name, add it to the network's `aliases`"),
+    **ignored("expose", "services on one network reach each other by name on all ports"),
+    **ignored("links external_links", "use the service's name, or give it `aliases` on a shared network"),
+    **ignored("cpu_count cpu_percent cpu_shares", "use deploy.resources"),
     **ignored(
         "annotations attach blkio_config cgroup cgroup_parent cgroupns_mode cpu_rt_period cpu_rt_runtime "
-        "cpuset develop dns_opt domainname gpus group_add ipc mac_address "
-        "mem_swappiness memswap_limit models oom_kill_disable pid platform post_start pre_start pre_stop "
-        "provider pull_policy pull_refresh_after runtime security_opt storage_opt use_api_socket userns_mode "
+        "cpuset develop domainname gpus ipc mac_address "
+        "models oom_kill_disable pid platform post_start pre_start pre_stop "
+        "provider pull_policy pull_refresh_after runtime storage_opt use_api_socket userns_mode "
         "uts volume_driver volumes_from",
         _UNSUPPORTED,
     ),
@@ -290,7 +294,7 @@ _COMMON: dict[str, Reader] = {
     "external": short_or_long(boolean, record({"name": string})),
 }
 _DRIVER: dict[str, Reader] = {"driver": string, "driver_opts": pairs()}
-_pool = record({"subnet": string, **ignored("gateway ip_range aux_addresses", "only `subnet` is used")})
+_pool = record({**dict.fromkeys(("subnet", "gateway", "ip_range"), string), "aux_addresses": pairs()})
 _network = record(
     {
         **_COMMON,
@@ -298,7 +302,8 @@ _network = record(
         "internal": boolean,
         "attachable": boolean,
         "ipam": record({"driver": string, "config": sequence(_pool), **ignored("options", _UNSUPPORTED)}),
-        **ignored("enable_ipv4 enable_ipv6", "create the network first and declare it external"),
+        "enable_ipv6": boolean,
+        **ignored("enable_ipv4", "every network has IPv4 addresses"),
     }
 )
 _volume = record({**_COMMON, **_DRIVER, **ignored("spec", "cluster volumes are not supported")})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from typing import Any
 
 from swarmpy.compose import dependencies, devices
@@ -13,6 +14,11 @@ from swarmpy.model.syntax import durations, grammar
 
 Json = dict[str, Any]
 _PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
+_BIND_RECURSION = {
+    "disabled": "NonRecursive",
+    "writable": "ReadOnlyNonRecursive",
+    "readonly": "ReadOnlyForceRecursive",
+}
 
 
 def service_spec(name: str, service: Section, scope: Scope) -> Json:
@@ -41,7 +47,7 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
         Labels=scope.labels(deploy) | dependencies.label(service, scope) | {IMAGE_LABEL: service["image"]},
         TaskTemplate=task,
         Mode=_mode(deploy),
-        UpdateConfig=_rollout(deploy.get("update_config")),
+        UpdateConfig=_rollout(deploy.get("update_config", _implied_update(service, deploy))),
         RollbackConfig=_rollout(deploy.get("rollback_config")),
         EndpointSpec=omit_empty(Mode=deploy.get("endpoint_mode"), Ports=_ports(service)),
     )
@@ -131,8 +137,6 @@ def _healthcheck(check: Section | None) -> Json | None:
     if check is None:
         return None
     if check.get("disable"):
-        if check.get("test"):
-            raise ComposeError(check.at("disable"), "healthcheck has both `test` and `disable`; keep one")
         return {"Test": ["NONE"]}
     return omit_empty(
         Test=list(check.get("test", ())),
@@ -145,7 +149,8 @@ def _healthcheck(check: Section | None) -> Json | None:
 
 
 def _mounts(service: Section, scope: Scope) -> list[Json]:
-    mounts = [_mount(mount, scope) for mount in service.get("volumes", ())]
+    by_target = {posixpath.normpath(mount["target"]): mount for mount in service.get("volumes", ())}
+    mounts = [_mount(mount, scope) for mount in by_target.values()]  # as in Compose, the last one wins
     if service.get("shm_size"):
         target = "/dev/shm"  # noqa: S108 - a path in the container
         # Files written for Swarm often have both `shm_size` and their own mount there. The mount wins.
@@ -186,6 +191,8 @@ def _mount(mount: Section, scope: Scope) -> Json:
             Mode=options.get("mode"),
             Subpath=options.get("subpath"),
         )
+        if field := _BIND_RECURSION.get(options.get("recursive", "")):
+            result["BindOptions"][field] = True
     return result
 
 
@@ -222,7 +229,7 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
 
 
 def _ports(service: Section) -> list[Json]:
-    return [
+    ports = [
         omit_empty(
             Protocol=port.get("protocol"),
             TargetPort=port["target"],
@@ -232,6 +239,8 @@ def _ports(service: Section) -> list[Json]:
         )
         for port in sorted(service.get("ports", ()), key=lambda port: port.get("published", 0))
     ]
+    # As in Compose, a published port may be repeated.
+    return list({repr(port) if "PublishedPort" in port else id(port): port for port in ports}.values())
 
 
 def _resources(service: Section, resources: Json) -> Json:
@@ -280,6 +289,14 @@ def _restart_policy(restart: str, policy: Section | None) -> Json | None:
     if condition == "on-failure":
         return {"Condition": condition, "MaxAttempts": int(attempts or 0)}
     return {"Condition": "any"} if condition in ("always", "unless-stopped") else None
+
+
+def _implied_update(service: Section, deploy: Section) -> Section | None:
+    """A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update."""
+    is_single = "Replicated" in _mode(deploy) and deploy.get("replicas", service.get("scale", 1)) == 1
+    if is_single and service.get("restart") in ("no", "false") and "restart_policy" not in deploy:
+        return Section(failure_action="continue")
+    return None
 
 
 def _rollout(config: Section | None) -> Json | None:

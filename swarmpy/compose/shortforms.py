@@ -92,10 +92,25 @@ def command(node: Node, path: str, context: Context) -> list[str] | str:
     if isinstance(node.value, list):
         return list(_strings(node, path, context))
     text = string(node, path, context)
+    if is_unresolved(text, node, context):
+        return text
     try:
-        return text if is_unresolved(text, node, context) else split_words(text)
+        words = split_words(text)
     except ValueError as error:
         raise ComposeError(node.where, f"{path}: {error}; close it, or write the command as a list") from None
+    if difference := _compose_difference(text):
+        context.warn(node.where, f"{path} {difference}. Quote that word, or write the command as a list")
+    return words
+
+
+def _compose_difference(text: str) -> str:
+    """How Compose's reading of a command line differs from Docker's, or an empty string."""
+    unquoted = _WORD_PART.sub(lambda part: part[1] or "_", text)
+    if re.search(r"(?:^|[ \t\r\n])#", unquoted):
+        return "ends its line at `#`, as in `docker stack deploy`; Compose keeps the rest"
+    if operator := re.search(r"[;&|<>]", unquoted):
+        return f"passes `{operator[0]}` to the program, as no shell runs it; Compose drops it and the rest"
+    return ""
 
 
 def health_test(node: Node, path: str, context: Context) -> list[str]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import base64
 import os
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmpy.compose import equivalents
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
@@ -31,6 +33,9 @@ class Stack:
     """The project's warnings, followed by those of the conversion."""
     locations: dict[str, str] = field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`, for external objects too."""
+    applied: list[equivalents.Applied] = field(default_factory=list)
+    uses_name: bool = False
+    """Whether the stack's name was substituted for COMPOSE_PROJECT_NAME."""
 
 
 def convert(project: Project, namespace: str) -> Stack:
@@ -38,19 +43,12 @@ def convert(project: Project, namespace: str) -> Stack:
     if project.unresolved:
         raise ComposeError(project.unresolved[0], "this value has a variable; load with interpolation")
     scope = Scope(project.model, namespace)
-    stack = Stack(warnings=list(project.warnings))
+    stack = Stack(warnings=list(project.warnings), uses_name=project.uses_name)
     networks: dict[str, Section] = {}
     for name, service in project.model["services"].items():
-        named = service.clone()
-        named["image"] = image_name(name, service, namespace)
-        stack.services.append(service_spec(name, named, scope))
-        full_name = scope.service_name(name)
-        if first := stack.locations.get(f"service/{full_name}"):
-            raise ComposeError(
-                service.where, f"service {quote(full_name)} is also defined at {first}; rename one"
-            )
-        stack.locations[f"service/{full_name}"] = service.where
-        for key, attachment in service_networks(service).items():
+        spec = _add_service(name, service, scope, stack)
+        on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
+        for key, attachment in () if on_host else service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
     for kind, bodies, definitions in (
         ("network", stack.networks, networks),
@@ -64,7 +62,16 @@ def convert(project: Project, namespace: str) -> Stack:
             if is_external(definition):
                 continue
             body = {"Name": name, "Labels": scope.labels(definition)}
-            body |= _network(key, definition, stack) if kind == "network" else _payload(kind, key, definition)
+            try:
+                body |= (
+                    _network(key, definition, stack) if kind == "network" else _payload(kind, key, definition)
+                )
+            except ComposeError as error:
+                if not _is_dispensable(kind, key, definition, project):
+                    raise
+                text = f"{kind} {quote(key)} is skipped, because no selected service uses it: {error.text}"
+                stack.warnings.append(message(error.where, text))
+                continue
             if created.setdefault(name, body) != body:
                 raise ComposeError(
                     definition.where, f"{kind} {quote(name)} is also defined at {first}; rename one"
@@ -73,6 +80,31 @@ def convert(project: Project, namespace: str) -> Stack:
     stack.services.sort(key=lambda spec: spec["Name"])
     stack.warnings += _external_warnings(project.model)
     return stack
+
+
+def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dict[str, Any]:
+    named = service.clone()
+    named["image"] = image_name(name, service, scope.namespace)
+    spec = service_spec(name, named, scope)
+    stack.applied += equivalents.apply(name, service, spec, stack.warnings)
+    if first := stack.locations.get(f"service/{spec['Name']}"):
+        raise ComposeError(
+            service.where, f"service {quote(spec['Name'])} is also defined at {first}; rename one"
+        )
+    stack.locations[f"service/{spec['Name']}"] = service.where
+    stack.services.append(spec)
+    return spec
+
+
+def _is_dispensable(kind: str, key: str, definition: Section, project: Project) -> bool:
+    """Whether no selected service needs the secret or config, and it is absent or for other profiles."""
+
+    def is_used_by(services: Iterable[Section]) -> bool:
+        return any(entry["source"] == key for service in services for entry in service.get(f"{kind}s", ()))
+
+    variable = definition.get("environment")
+    absent = variable.value is None if variable else not os.path.exists(definition.get("file", "/"))
+    return not is_used_by(project.model["services"].values()) and (absent or is_used_by(project.inactive))
 
 
 def _external_warnings(model: Section) -> list[str]:
@@ -93,12 +125,22 @@ def _network(key: str, network: Section, stack: Stack) -> dict[str, Any]:
         text = f"network {quote(key)} is created as an overlay: a bridge cannot connect tasks across nodes"
         stack.warnings.append(message(network.at("driver"), text))
     ipam = network.get("ipam", {})
-    pools = [{"Subnet": pool["subnet"]} for pool in ipam.get("config", ()) if pool.get("subnet")]
+    pools = [
+        omit_empty(
+            Subnet=pool["subnet"],
+            Gateway=pool.get("gateway"),
+            IPRange=pool.get("ip_range"),
+            AuxiliaryAddresses=dict(pool.get("aux_addresses", {})),
+        )
+        for pool in ipam.get("config", ())
+        if pool.get("subnet")
+    ]
     return omit_empty(
         Driver=driver,
         Options=dict(network.get("driver_opts", {})),
         Internal=network.get("internal"),
         Attachable=network.get("attachable"),
+        EnableIPv6=network.get("enable_ipv6"),
         IPAM=omit_empty(Driver=ipam.get("driver"), Config=pools),
     )
 

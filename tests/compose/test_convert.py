@@ -168,8 +168,8 @@ def test_size_limits(kind: str, limit: int) -> None:
             stack_of(text)
 
 
-@pytest.mark.parametrize("key", ["restart: always", "container_name: c", "expose: [80]", "ipc: host",
-    "network_mode: host", "tmpfs: /run", "depends_on: [b]",
+@pytest.mark.parametrize("key", ["container_name: c", "expose: [80]", "ipc: host",
+    "network_mode: none", "tmpfs: run", "depends_on: [b]",
     "networks: {default: {ipv4_address: 10.0.0.2}}", "volumes: ['/a:/a:Z']", "cpu_shares: 2"])  # fmt: skip
 def test_keys_without_effect_are_warnings(key: str) -> None:
     (warning,) = stack_of(service(key)).warnings
@@ -191,7 +191,6 @@ def test_keys_without_effect_are_warnings(key: str) -> None:
         ("command: a 'b", ":4: services.a.command: a quote or backslash is not closed"),
         ("deploy:\n  mode: global\n  replicas: 2", ":6: `replicas` cannot be used"),
         ("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}", ":4: cpus and deploy.resources.limits.cpus differ"),
-        ("healthcheck: {test: x, disable: true}", ":4: healthcheck has both"),
         ('"\\e[2J": 1', ':4: unknown key "\\x1b[2J"'),
         ("user: \x00", ":4: invalid YAML"),
         ("user: a: b", ":4: invalid YAML"),

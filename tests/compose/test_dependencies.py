@@ -60,7 +60,6 @@ def test_warnings(load, entry, label, warning):
         ("apps: {}", 'did you mean "app"'),
         ("app: {}", "cycle app -> app"),
         ("db: {condition: healthy}", "use one of: service_started"),
-        ("db: {condition: service_completed_successfully}", "mode: replicated-job"),
     ],
 )
 def test_errors_name_the_line(load, entry, error):

@@ -63,7 +63,11 @@ class Generator:
             },
             {"Type": "tmpfs", "TmpfsOptions": self.some(SizeBytes=self.pick((1000, 1 << 20)), Mode=0o1777)},
         )
-        return [kind | {"Target": f"/{self.pick(TEXTS)}"} | self.some(ReadOnly=True) for kind in kinds]
+        targets = self.random.sample(TEXTS, len(kinds))
+        return [
+            kind | {"Target": f"/{at}"} | self.some(ReadOnly=True)
+            for kind, at in zip(kinds, targets, strict=True)
+        ]
 
     def files(self, kind: str) -> list[Json]:
         return [

@@ -146,8 +146,9 @@ def test_include_has_its_own_directory_and_variables() -> None:
     )
     spec = container(stack_of(service("") + "include: [db/compose.yaml]"), 1)
     assert (spec["Image"], spec["Env"]) == ("pg:16", ["X=x", "Y=x"])
-    with pytest.raises(ComposeError, match=r"services\.db is also defined at compose\.yaml:3"):
-        stack_of("include: [db/compose.yaml]\nservices:\n  db: {image: other}")
+    write("other.yaml", "services:\n  db: {image: other}")
+    with pytest.raises(ComposeError, match=r"services\.db is also defined at db/compose\.yaml:2"):
+        stack_of("include: [db/compose.yaml, other.yaml]")
 
 
 def test_profiles() -> None:

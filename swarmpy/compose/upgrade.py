@@ -1,0 +1,81 @@
+"""Why an unchanged file changes a service that swarmpy 0.2.0 or `docker stack deploy` deployed."""
+
+from __future__ import annotations
+
+import json
+import posixpath
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from swarmpy.compose.context import PROJECT_NAME
+from swarmpy.compose.equivalents import Applied, dig
+from swarmpy.compose.errors import ComposeError, message, quote
+from swarmpy.compose.stack import Stack
+
+Json = dict[str, Any]
+_CONTAINER = "TaskTemplate.ContainerSpec"
+_TEXTS = ("Labels", *(f"{_CONTAINER}.{key}" for key in ("Labels", "Env", "Command", "Args", "Hostname")))
+
+
+def explain_updates(stack: Stack, namespace: str, deployed: Mapping[str, Json]) -> Iterator[str]:
+    """Yield a note for each key or variable that the `deployed` specs, by name, were made without.
+
+    Raises ComposeError if a service would lose sight of its data for that reason.
+    """
+    for applied in stack.applied:
+        if applied.service in deployed and _was_ignored(applied, deployed[applied.service]):
+            yield message(
+                applied.where,
+                f"service {applied.service} is updated to apply `{applied.key}`, which swarmpy 0.2.0 and "
+                "`docker stack deploy` ignore",
+            )
+    for spec in stack.services if stack.uses_name else ():
+        if (old := deployed.get(spec["Name"])) is None:
+            continue
+        where = stack.locations[f"service/{spec['Name']}"]
+        _check_mounts(old, spec, namespace, where)
+        if any(_lacks_name(_text(old, path), _text(spec, path), namespace) for path in _TEXTS):
+            yield message(
+                where,
+                f"service {spec['Name']} is updated because {PROJECT_NAME} is now the stack's name; in "
+                "swarmpy 0.2.0 and `docker stack deploy` it is empty",
+            )
+
+
+def _was_ignored(applied: Applied, old: Json) -> bool:
+    value = dig(old, applied.path)
+    if applied.key == "network_mode":  # stored attachments have IDs, and the host's has no aliases
+        return any(attachment.get("Aliases") for attachment in value or ())
+    if applied.key == "scale":
+        return bool(dig(old, "Mode.Replicated.Replicas") == 1 != dig(applied.after, "Replicated.Replicas"))
+    return bool(_pruned(value) == _pruned(applied.before) != _pruned(applied.after))
+
+
+def _pruned(value: Any) -> Any:
+    """`value` without the empty fields that clients add or omit."""
+    if isinstance(value, dict):
+        return {key: kept for key, item in value.items() if (kept := _pruned(item))} or None
+    return [_pruned(item) for item in value] or None if isinstance(value, list) else value
+
+
+def _text(spec: Json, path: str) -> str:
+    return json.dumps(dig(spec, path), sort_keys=True)
+
+
+def _lacks_name(old: str, new: str, namespace: str) -> bool:
+    """Whether the texts differ only in that `new` has the stack's name more often."""
+    same = posixpath.normpath(old.replace(namespace, "")) == posixpath.normpath(new.replace(namespace, ""))
+    return same and old.count(namespace) < new.count(namespace)
+
+
+def _check_mounts(old: Json, new: Json, namespace: str, where: str) -> None:
+    sources = {mount["Target"]: mount.get("Source") for mount in dig(old, f"{_CONTAINER}.Mounts") or ()}
+    for mount in dig(new, f"{_CONTAINER}.Mounts") or ():
+        before, after = sources.get(mount["Target"]), mount.get("Source")
+        if before and after and _lacks_name(before, after, namespace):
+            raise ComposeError(
+                where,
+                f"service {new['Name']} would mount {quote(after)} in place of {quote(before)}, because "
+                f"{PROJECT_NAME} is now the stack's name; set {PROJECT_NAME}= to keep the data, or "
+                f"{PROJECT_NAME}={namespace} to switch",
+            )
