@@ -35,7 +35,7 @@ RECREATE_TIMEOUT = 3600.0
 """With --recreate, the request also lasts until the old tasks have stopped."""
 
 
-def _load_project(parsed: ParsedArgs) -> compose.Project:
+def _load_project(parsed: ParsedArgs, name: str = "") -> compose.Project:
     try:
         return compose.load(
             parsed.get_list("compose-file"),
@@ -43,6 +43,7 @@ def _load_project(parsed: ParsedArgs) -> compose.Project:
             env_files=parsed.get_list("env-file"),
             profiles=parsed.get_list("profile"),
             interpolate=not parsed.get_bool("skip-interpolation"),
+            name=name,
         )
     except compose.ComposeError as error:
         raise CommandError(str(error)) from None
@@ -62,7 +63,7 @@ def deploy(parsed: ParsedArgs) -> int:
     name, resolve = validate_stack_name(parsed.args[0]), parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
-    project = _load_project(parsed)
+    project = _load_project(parsed, name)
     try:
         stack = compose.convert(project, name)
     except compose.ComposeError as error:
@@ -74,6 +75,7 @@ def deploy(parsed: ParsedArgs) -> int:
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
+    _explain_updates(stack, name, deployed)
     _pin_images(client.host, stack.services, deployed, auth, resolve, built)
     request = _request(project, name, stack, auth, parsed)
     if built:
@@ -98,6 +100,14 @@ def deploy(parsed: ParsedArgs) -> int:
         with warn_of_late_conflicts(client, ids, known):
             wait_for_services(client, ids, quiet=parsed.get_bool("quiet"), unchanged=unchanged)
     return 0
+
+
+def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:
+    try:
+        for note in compose.explain_updates(stack, name, deployed):
+            warn(f"Warning: {note}")
+    except compose.ComposeError as error:
+        raise CommandError(f"{error}\nNothing was changed.") from None
 
 
 def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
