@@ -84,7 +84,7 @@ def read_literal(text: str, name: str, context: Context) -> dict[str, tuple[str,
 
 
 def read_env_file(
-    text: str, name: str, syntax: str, context: Context, earlier: Mapping[str, str]
+    text: str, name: str, syntax: str, context: Context, earlier: Mapping[str, str] | None = None
 ) -> dict[str, str]:
     """Read a service's `env_file`. `syntax` is `compose`, `raw`, or `auto` for the short form.
 

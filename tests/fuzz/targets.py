@@ -55,7 +55,16 @@ from swarmpy.client import http1
 from swarmpy.client.frames import split_frames
 from swarmpy.client.ssh import address as ssh_address
 from swarmpy.client.ssh import multiplexer
-from swarmpy.compose import ComposeError, convert, envfile, interpolation, load, schema, shortforms
+from swarmpy.compose import (
+    ComposeError,
+    convert,
+    envfile,
+    equivalents,
+    interpolation,
+    load,
+    schema,
+    shortforms,
+)
 from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
@@ -940,6 +949,19 @@ def audit_values(text: str) -> None:
     assert line.isascii()
     assert line.isprintable()
     assert json.loads(value) == text if value[0] == '"' else not {" ", "=", '"'} & set(value)
+
+
+@target(
+    _joined(
+        "/", "a", ":", "=", ",", "size", "mode", "ro", "0", "7", "9" * 30, "k", "label", "level", "seccomp"
+    )
+)
+def compose_options(text: str) -> None:
+    """A `tmpfs` or a `security_opt` is rejected with ValueError, or gives a part of a spec."""
+    with suppress(ValueError):
+        assert equivalents.tmpfs_mount(text)["Target"] == text.partition(":")[0]
+    with suppress(ValueError):
+        assert equivalents.privilege(text)[0].partition(".")[0] in ("Seccomp", "SELinuxContext")
 
 
 _COMPOSE_KEYS = st.sampled_from(
