@@ -213,7 +213,6 @@ class Agent:
         self._mounts, self._stall_reason, self._devices = mounts, "", DeviceGrants(devices)
         self._features: frozenset[str] = frozenset()
         self._tasks: list[asyncio.Task[None]] = []
-
         state, trigger = LocalState(), Trigger()
         self._session = Session(
             node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,

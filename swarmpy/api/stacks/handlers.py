@@ -40,7 +40,7 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     prune: bool = False
     prune_files: bool = False
     recreate: bool = False
-    external: frozenset[str] = frozenset()
+    declared: frozenset[str] = frozenset()
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
 
 
@@ -109,7 +109,7 @@ def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
         prune=params.prune,
         prune_files=params.prune_files,
         recreate=params.recreate,
-        external=params.external,
+        declared=params.declared,
         binds=params.binds,
     )
 

@@ -176,6 +176,10 @@ class ServiceBinds:
             )
         # A node without the shared file system may still have its empty mount point.
         having = self._sharing(mount) or having
+        if (
+            mount.read_only and bind.has_content
+        ):  # the Engine leaves empty directories where it missed a source
+            having = {key for key in having if not self._known(key, mount).empty} or having
         likely = not having or (not bind.project_path and having | unchecked == self.nodes)
         usable = having | {key for key in unchecked if likely or self.allowed_before(key, mount)}
         return usable or self._refuse_missing(mount)

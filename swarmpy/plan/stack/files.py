@@ -49,7 +49,7 @@ def ensure(draft: Draft, file: File, services: set[str]) -> None:
 def prune(draft: Draft, original: ClusterState) -> None:
     """Remove the secrets and configs that the stack no longer has and nothing uses, or name them."""
     stack = draft.stack
-    declared = {f"{kind}/{file_view(text).name}" for kind, text, _ in stack.files} | stack.external
+    declared = {f"{kind}/{file_view(text).name}" for kind, text, _ in stack.files} | stack.declared
     declared = {key.lower() for key in declared}
     draft.stage += 1
     for kind in _KINDS:

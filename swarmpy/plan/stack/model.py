@@ -50,8 +50,8 @@ class Stack:
     prune: bool = False
     prune_files: bool = False
     recreate: bool = False
-    external: frozenset[str] = frozenset()
-    """`KIND/NAME` of the objects that the file declares without defining them."""
+    declared: frozenset[str] = frozenset()
+    """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
     binds: Mapping[str, Bind] = field(default_factory=dict)
     """By source."""
 

@@ -59,6 +59,6 @@ def list_leftovers(draft: Draft) -> None:
     stack = draft.stack
     declared = {network_view(text).name.lower() for text in stack.networks}
     for network in owned(draft.state, NETWORK, stack.name):
-        if network.name.lower() not in declared and f"network/{network.name}" not in stack.external:
+        if network.name.lower() not in declared and f"network/{network.name}" not in stack.declared:
             message = f"is no longer used by the file: 'swarmpy network rm {network.name}' removes it"
             draft.add(Step("network", network.name, "leave", network.id, remaining=(message,)))

@@ -96,6 +96,12 @@ def test_tasks_run_only_where_the_source_is_until_the_next_deployment_finds_more
     assert (step.action, step.restarts) == ("update", 0)
 
 
+def test_empty_directory_does_not_stand_in_for_one_of_the_project():
+    stage = cluster(m1=DATA, w1=EMPTY, w2=EMPTY)
+    stage.deploy(WEB, binds={PATH: Bind(project_path="x", has_content=True)})
+    assert stage.nodes_of("web") == ["m1"] * 3
+
+
 def test_an_old_manager_gets_constraints_that_it_understands():
     stage = cluster(node("m1"), node("m2", level=1), node("w1"), node("w2"), m1=DATA, w1=DATA)
     [step] = stage.deploy(WEB)

@@ -194,7 +194,7 @@ def test_prune_removes_only_the_files_that_nothing_needs():
 
     def prune(**flags):
         stage.deploy(
-            service("web", **rolls_back), prune=True, external=frozenset({"secret/external"}), **flags
+            service("web", **rolls_back), prune=True, declared=frozenset({"secret/external"}), **flags
         )
         return {secret.name for secret in stage.state.table(SECRET)}
 

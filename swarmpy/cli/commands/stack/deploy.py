@@ -17,7 +17,7 @@ from swarmpy.cli.commands.service.port_conflicts import (
 )
 from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
-from swarmpy.cli.commands.stack import binds, built_images, report
+from swarmpy.cli.commands.stack import binds, built_images, external, report
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.report import Step
 from swarmpy.cli.format.human import escape_control
@@ -72,6 +72,7 @@ def deploy(parsed: ParsedArgs) -> int:
         warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
+    external.check_networks(client, project, name)
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
@@ -180,11 +181,11 @@ def _request(
         "Prune": parsed.get_bool("prune"),
         "PruneFiles": parsed.get_bool("prune"),
         "Recreate": parsed.get_bool("recreate"),
-        "External": [
+        "Declared": [
             f"{kind}/{scope.name(key, definition)}"
             for kind in ("network", "secret", "config")
             for key, definition in project.model.get(f"{kind}s", {}).items()
-            if is_external(definition)
+            if kind != "network" or is_external(definition)
         ],
         "Binds": binds.describe(project),
     }

@@ -1,0 +1,27 @@
+"""An external network must have the protection that the file asks for."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy import compose
+from swarmpy.cli.commands.stack.external import check_networks
+from swarmpy.cli.parser.definitions import CommandError
+
+
+@pytest.mark.parametrize(
+    ("setting", "field", "word"),
+    [
+        ("internal: true", {"Internal": True}, "internal"),
+        ("driver_opts: {encrypted: ''}", {"Options": {"encrypted": "true"}}, "encrypted"),
+    ],
+)
+def test_missing_protection_is_refused(tmp_path, setting, field, word):
+    path = tmp_path / "c.yaml"
+    path.write_text(
+        f"services: {{a: {{image: x}}}}\nnetworks: {{default: {{external: true, name: n, {setting}}}}}"
+    )
+    project = compose.load([str(path)], environ={})
+    check_networks(SimpleNamespace(get=lambda _: [{"Name": "n"} | field]), project, "s")
+    with pytest.raises(CommandError, match=f":2: the external network n is not {word}"):
+        check_networks(SimpleNamespace(get=lambda _: [{"Name": "n"}]), project, "s")
