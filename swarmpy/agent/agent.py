@@ -226,8 +226,7 @@ class Agent:
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
         self._reconciler = self._network.reconciler
-        self.attachments = self._network.attachments
-        """The network attachments of this node's standalone containers."""
+        self.attachments = self._network.attachments  # those of this node's standalone containers
         fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,

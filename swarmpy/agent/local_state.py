@@ -11,11 +11,13 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from swarmpy.agent.observed import Sandbox
+from swarmpy.agent.observed import Sandbox, running_task
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import RunningTask
 from swarmpy.model.objects import TaskStatus
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import LocalTask
+from swarmpy.ports import ObservedContainer
 
 
 @dataclass(kw_only=True)
@@ -28,6 +30,8 @@ class LocalState:
     """Whether `tasks` is the full assignment from the managers, not just what the journal held."""
     task_sandboxes: dict[str, Sandbox] | None = None
     """Network namespaces of running tasks by task ID; None until the Engine has listed its containers."""
+    task_containers: list[ObservedContainer] = field(default_factory=list)
+    """The last listing of the cluster's containers."""
 
     standalone_sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     """Network namespaces of running standalone containers, by ID."""
@@ -50,9 +54,17 @@ class LocalState:
             if local.status.state >= TaskState.ACCEPTED and not local.unassigned
         ]
 
-    def running_tasks(self) -> list[RunningTask]:
-        """Return the tasks that are serving and are meant to, without their registry credentials."""
-        return [
+    def running_tasks(self) -> list[RunningTask] | None:
+        """Return the tasks that are serving and are meant to, or None if that is not known yet."""
+        if self.task_sandboxes is None and not self.tasks:
+            return None
+        without_record = [
+            running_task(container)
+            for container in (() if self.tasks_complete else self.task_containers)
+            if container.state == "running" and container.health in ("", "healthy")
+            and TASK_LABEL in container.labels and container.labels[TASK_LABEL] not in self.tasks
+        ]  # fmt: skip
+        return without_record + [
             RunningTask(task=replace(local.assigned, auth=""), status=local.status)
             for _, local in sorted(self.tasks.items())
             if local.status.state is local.assigned.desired is TaskState.RUNNING

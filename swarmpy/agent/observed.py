@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.model.ids import ID_LENGTH
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.messages import AssignedTask, RunningTask
+from swarmpy.model.objects import Attachment, TaskStatus
+from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
+from swarmpy.plan.agent.tasks.container import NODE_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Container, Create
 from swarmpy.ports import ObservedContainer
 
@@ -64,3 +69,25 @@ def running_sandboxes(
         for container in containers
         if container.state in ("running", "paused", "restarting")
     }
+
+
+def running_task(container: ObservedContainer) -> RunningTask:
+    """Return what a container tells about its task: all but the template and the endpoint spec."""
+    labels = container.labels
+    slot = labels.get("com.docker.swarm.task.name", "").rpartition(".")[0].rpartition(".")[2]
+    networks = tuple(
+        Attachment(
+            network_id=options[OPTION_PREFIX + "network"],
+            addresses=tuple(options.get(OPTION_PREFIX + "addresses", "").split(",")),
+        )
+        for options in container.options.values()
+        if OPTION_PREFIX + "network" in options
+    )
+    task = AssignedTask(
+        id=labels[TASK_LABEL], service_id=labels.get("com.docker.swarm.service.id", ""),
+        service_name=labels.get("com.docker.swarm.service.name", ""), node_id=labels.get(NODE_LABEL, ""),
+        slot=int(slot) if slot.isdecimal() and len(slot) < ID_LENGTH else 0, template="", endpoint="",
+        desired=TaskState.RUNNING, networks=networks,
+    )  # fmt: skip
+    status = TaskStatus(state=TaskState.RUNNING, at=container.started_at, container_id=container.id)
+    return RunningTask(task=task, status=status, image=container.image)

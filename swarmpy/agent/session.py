@@ -89,7 +89,7 @@ class Session:
         local_manager: Callable[[], str] = str,
         lost_peers: Callable[[], tuple[str, ...]] = tuple,
         instance: int = 0,
-        running_tasks: Callable[[], list[m.RunningTask]] = list,
+        running_tasks: Callable[[], list[m.RunningTask] | None] = list,
     ) -> None:
         self._instance, self._running_tasks = instance, running_tasks
         self._local_manager, self._lost_peers = local_manager, lost_peers
@@ -234,7 +234,9 @@ class Session:
                 if isinstance(message, m.Ping):
                     await channel.send(m.to_body(m.Pong(number=message.number)))
                 elif isinstance(message, m.TasksRequest):
-                    for answer in (*self._running_tasks(), m.RunningTask()):
+                    if (running := self._running_tasks()) is None:
+                        return False  # the next session is asked again
+                    for answer in (*running, m.RunningTask()):
                         await channel.send(m.to_body(answer))
                 elif message is not None and not self._handle(message):
                     return self.connected

@@ -282,6 +282,8 @@ class AdoptTask(Command, frozen=True, kw_only=True, tag="adopt-task"):
 
     node: str
     task: Task | None = None
+    image: str = ""
+    """Set if the node has lost the task's template and endpoint, and knows only its image."""
 
 
 class LeaveCluster(Command, frozen=True, kw_only=True, tag="leave"):

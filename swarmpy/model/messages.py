@@ -137,6 +137,8 @@ class RunningTask(msgspec.Struct, frozen=True, kw_only=True, tag="running-task")
 
     task: AssignedTask | None = None
     status: TaskStatus = TaskStatus()
+    image: str = ""
+    """The container's image, if the task is known only from its container and therefore has no template."""
 
 
 # ---- leader to agent

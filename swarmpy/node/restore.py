@@ -9,7 +9,7 @@ import asyncio
 from dataclasses import dataclass
 
 from swarmpy.model.commands import JoinNode
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster, Node
@@ -21,10 +21,11 @@ from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL
 from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.ports import RemoteError, RestoreRequest, TransportError
+from swarmpy.ports import EngineError, RemoteError, RestoreRequest, TransportError
 from swarmpy.state.snapshot import ClusterState
 
 PROBE_TIMEOUT = 3.0
@@ -46,10 +47,11 @@ class RestoredCluster:
 
 
 async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str) -> RestoredCluster:
-    """Make this machine a new manager in the backup's state. Raises ClusterError."""
+    """Make this machine the manager in the backup's state. Raises ClusterError."""
     listening = addresses.resolve_listen(request.listen_address, deps.interfaces)
     advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
-    cluster, node_id = require_cluster(request.state), random_id(deps.entropy.token)
+    cluster = require_cluster(request.state)
+    node_id = await _former_node_id(deps, request.state, cluster) or random_id(deps.entropy.token)
     identity, address = issue_identity(cluster, node_id, deps.clock.now()), addresses.join(*advertised)
     manager = JoinNode(
         id=node_id,
@@ -74,6 +76,16 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
         managers=((node_id, address),),
     )
     return RestoredCluster(record, identity, state)
+
+
+async def _former_node_id(deps: NodeDependencies, state: ClusterState, cluster: Cluster) -> str:
+    """Return the ID of the backup's node whose containers this machine's Engine has, or ""."""
+    try:
+        containers = await deps.engine.containers([f"{CLUSTER_LABEL}={cluster.id}"])
+    except EngineError as error:
+        raise Unavailable(f"this node needs a running Docker Engine: {error}") from None
+    newest_first = sorted(containers, key=lambda item: -item.started_at)
+    return next((key for item in newest_first if (key := item.labels.get(NODE_LABEL, "")) in state.nodes), "")
 
 
 def issue_identity(cluster: Cluster, node_id: str, now: int) -> NodeIdentity:

@@ -61,6 +61,8 @@ class ObservedContainer:
     options: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     """Driver options by network name, for the networks that have any."""
     hostname: str = ""
+    image: str = ""
+    """The reference that it was created from."""
     image_volumes: tuple[str, ...] = ()
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
 

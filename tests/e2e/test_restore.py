@@ -10,11 +10,11 @@ import pytest
 
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import WEB_2, Cluster, wait_until
 from tests.e2e.test_images import loaded, stored
 from tests.e2e.traffic import http_get, traffic, wait_for_response
 
-pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
 ON_WORKER = ("--constraint", "node.hostname==w1", "--update-monitor", "1ms", "--restart-delay", "1s")
 
@@ -45,6 +45,7 @@ def test_service_answers_throughout_and_pushed_images_return(pair: Cluster, tmp_
     pair.create("app", *ON_WORKER, "-p", "8080:80", image="app")
     created = pair.swarmpy("service", "create", "--name", "tool", *ON_WORKER, "tool")
     assert "service tool loses the data in /state whenever a task is replaced" in created.stderr
+    pair.create("local", "--constraint", "node.hostname==m1", "--update-monitor", "1ms", "-p", "8081:80")
     pair.wait_running("app", 1)
     pair.swarmpy("backup", *key, backup)
 
@@ -54,13 +55,14 @@ def test_service_answers_throughout_and_pushed_images_return(pair: Cluster, tmp_
     pair.swarmpy(
         "service", "update", "-d", "--label-add", "a=b", "app"
     )  # version 1 is no rollback target now
+    pair.swarmpy("service", "update", "--image", WEB_2, "local")
     pair.swarmpy("image", "prune")
     assert first not in loaded(pair, "w1") | loaded(pair, "m1")
     pair.engine("rmi", "tool", f"swarmpy.invalid/pushed:{tool[7:]}", node="m1")
     assert "version=2" in wait_for_response(pair, CLIENT, target)
     before = {name: pair.containers(name, "w1") for name in ("app", "tool")}
 
-    with traffic(pair, target, rate=10) as clients:
+    with traffic(pair, target, f"{pair.lab.node('w1').address}:8081", rate=10) as clients:
         pair.kill("m1", "daemon")
         pair.exec_on("m1", "sh", "-c", "rm -r /var/lib/swarmpy/*")
         pair.start("m1", "daemon")
@@ -82,4 +84,8 @@ def test_service_answers_throughout_and_pushed_images_return(pair: Cluster, tmp_
         pair.swarmpy("image", "push", "spare")
         wait_until(lambda: not before["app"].keys() & pair.container_ids("app", "w1"), 60, "the handover")
         assert "version=1" in http_get(pair, CLIENT, target)
+        local = f"{pair.lab.node('m1').address}:8081"
+        wait_until(
+            lambda: "version=1" in http_get(pair, CLIENT, local), 30, "the manager's own task is replaced"
+        )
     clients.assert_no_failures(min_requests=10)

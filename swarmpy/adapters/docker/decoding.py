@@ -88,6 +88,7 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         started_at=parse_timestamp(str(state.get("StartedAt") or "")),
         finished_at=parse_timestamp(str(state.get("FinishedAt") or "")),
         ports=_published_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
+        image=str((inspected.get("Config") or {}).get("Image") or ""),
         image_volumes=_image_volumes(inspected),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )

@@ -317,7 +317,7 @@ class Worker:
             key: one for key, one in self._just_created.items() if created_before.get(key) is not one
         }
         self.readiness.update(self._containers)
-        self._state.task_sandboxes = running_sandboxes(containers)
+        self._state.task_containers, self._state.task_sandboxes = containers, running_sandboxes(containers)
         self._network.containers_polled(started)
         self.polled.set()
         self.polled = asyncio.Event()

@@ -24,7 +24,9 @@ async def adopt_tasks(session: Session, node: Node, submit: Submit) -> None:
             answer = await answers.get()
             if answer.task is None:
                 break
-            await submit(AdoptTask(node=node.id, task=_as_task(answer.task, answer.status)))
+            await submit(
+                AdoptTask(node=node.id, task=_as_task(answer.task, answer.status), image=answer.image)
+            )
         session.running_tasks = None
     await submit(AdoptTask(node=node.id))
 

@@ -24,7 +24,15 @@ from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import used_addresses
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.slots import Slot, build_slot, is_dirty, new_task, retire, with_state
+from swarmpy.plan.orchestrator.slots import (
+    Slot,
+    build_slot,
+    is_dirty,
+    new_task,
+    retire,
+    spec_parts,
+    with_state,
+)
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -43,9 +51,19 @@ def adopt(now: int, state: ClusterState, command: AdoptTask) -> tuple[list[Chang
     elif node.description.unconfirmed and command.task is not None:
         reported = replace(command.task, node_id=node.id)
         service = state.services.get(reported.service_id) or state.service_named(reported.service_name)
+        if service is not None and command.image:
+            reported = _with_assumed_spec(service, reported, command.image)
         if service is not None and _is_adoptable(state, service, reported):
-            changes = _adopt(now, state, service, reported)
+            changes = _adopt(now, state, service, reported, assumed=bool(command.image))
     return changes, Result(id=node.id)
+
+
+def _with_assumed_spec(service: Service, task: Task, image: str) -> Task:
+    """Return the task with the service's spec, apart from the image."""
+    text, endpoint = spec_parts(service.spec)
+    template = json.loads(text)
+    template["ContainerSpec"] = {**(template.get("ContainerSpec") or {}), "Image": image}
+    return replace(task, template=compact_json(template), endpoint=endpoint)
 
 
 def _is_adoptable(state: ClusterState, service: Service, task: Task) -> bool:
@@ -62,7 +80,7 @@ def _is_adoptable(state: ClusterState, service: Service, task: Task) -> bool:
     return bool(image) and len(task.template) + len(task.endpoint) <= MAX_SPEC_BYTES
 
 
-def _adopt(now: int, state: ClusterState, service: Service, reported: Task) -> list[Change]:
+def _adopt(now: int, state: ClusterState, service: Service, reported: Task, *, assumed: bool) -> list[Change]:
     siblings = [task for task in state.tasks_of(service.id) if task.slot_key == reported.slot_key]
     slot = build_slot(reported.slot_key, siblings)
     elsewhere = (task for task in slot.live if task.node_id != reported.node_id and _is_presumed(state, task))
@@ -85,7 +103,7 @@ def _adopt(now: int, state: ClusterState, service: Service, reported: Task) -> l
     changed = {item.id: retire(item, now) for item in superseded}
     for item in outdated:  # ended here, so that no address or reservation is held twice
         changed[item.id] = with_state(changed.get(item.id, item), now, TaskState.SHUTDOWN, MESSAGE_ENDED)
-    current = len(networks) == len(reported.networks) and not reported.generic
+    current = len(networks) == len(reported.networks) and not (reported.generic or assumed)
     if superseded and current and not is_dirty(service, task, state.nodes[task.node_id]):
         new = [replace(task, spec_version=service.spec_version, labels={ADOPTED_LABEL: ADOPTED})]
     else:

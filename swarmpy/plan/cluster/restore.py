@@ -33,7 +33,9 @@ def restore(
 ) -> ClusterState:
     """Return the restored state, whose version is the index at which the new Raft log begins.
 
-    Raises ClusterError if `manager` could not have joined this cluster, for example because of its address.
+    If `manager` has the ID of a node in the backup, it is that node's machine and keeps its labels, tasks and
+    volumes. Raises ClusterError if `manager` could not have joined this cluster, for example because of its
+    address.
     """
     now = max(now, state.at)
     index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
@@ -46,9 +48,21 @@ def restore(
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
     ]
     state = state.with_changes(changes, index, now)
+    former = state.nodes.get(manager.id)
     state = state.with_changes(nodes.join(now, state, manager)[0], index, now)
+    if former is not None:
+        state = state.with_changes([Put(_as_successor(state.nodes[manager.id], former))], index, now)
     member = SetRole(node=manager.id, role=Role.MANAGER, manager_address=manager_address)
     return state.with_changes(nodes.set_role(now, state, member)[0], index, now)
+
+
+def _as_successor(node: Node, former: Node) -> Node:
+    """Return the joined node with all that decides whether the former one's tasks may stay."""
+    spec = compact_json({**json.loads(former.spec), **json.loads(node.spec)})
+    description = replace(
+        former.description, hostname=node.hostname, feature_level=node.description.feature_level, stalled=""
+    )
+    return replace(node, spec=spec, description=description, ingress=former.ingress)
 
 
 def _as_worker(now: int, node: Node, grace: int) -> Node:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import commands as c
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Attachment, Task, TaskStatus
+from swarmpy.model.objects import Attachment, Secret, Task, TaskStatus
 from swarmpy.plan import images
+from swarmpy.ports import Body
 from swarmpy.state import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import START, make_node, spec
@@ -97,3 +101,18 @@ def test_adopted_spec_gives_no_access_to_an_image() -> None:
     cluster.adopt(template=json.dumps({"ContainerSpec": container}))
     assert A in images.uses(cluster.state)
     assert not images.may_fetch(cluster.state, "node-w1", A)
+
+
+async def test_adopted_spec_gives_no_access_to_a_secret() -> None:
+    cluster = Restored()
+    cluster.put(Put(Secret(id="key", name="key", data=b"hunter2")))
+    reference = {"SecretID": "key", "SecretName": "key", "File": {"Name": "key"}}
+    adopted = cluster.adopt(
+        template=json.dumps({"ContainerSpec": {"Image": "web:2", "Secrets": [reference]}})
+    )
+    assert [file.id for file in adopted.view.container.files] == ["key"]
+    sent = asyncio.Queue[Body]()
+    session = Session("node-w1", SimpleNamespace(send=sent.put), 0.0)
+    assert session.desired_assignments(cluster.state)[adopted.id].desired is TaskState.RUNNING
+    await session.send_payloads(cluster.state)
+    assert sent.empty()

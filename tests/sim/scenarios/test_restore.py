@@ -79,7 +79,7 @@ class Disaster:
 
     async def restore(self, *, force: bool = False) -> str:
         request = RestoreRequest(self.backup, GRACE * SECOND, listen_address=self.new.address, force=force)
-        return await self.on("new", self.node("new").restore(request))
+        return await self.on(self.new.name, self.node(self.new.name).restore(request))
 
     async def reconnect(self, name: str, to: str = "new", *, force: bool = False) -> str:
         return await self.on(name, self.node(name).reconnect(self.machines[to].address, force=force))

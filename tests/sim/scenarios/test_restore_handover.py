@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan import features
+from swarmpy.ports import RaftRole
 from swarmpy.sim.checkers.restore import SERVICE_LABEL, RestoreChecker
 from swarmpy.sim.fakes.containers import Behaviour, Container
 from swarmpy.state import invariants
-from tests.sim.scenarios.test_membership import until
+from tests.sim.scenarios.test_membership import roles, until
 from tests.sim.scenarios.test_restore import Disaster, run
 
 pytestmark = pytest.mark.slow
@@ -29,6 +30,7 @@ SERVICES: dict[str, dict[str, Any]] = {
     "shards": {"replicas": 2, "port": {"PublishedPort": 8083}, "volume": "shard-{{.Task.Slot}}"},
     "proxy": {"replicas": None, "port": {"PublishedPort": 8084, "PublishMode": "host"}},
 }
+ON_M1 = {"Placement": {"Constraints": ["node.hostname==m1"]}}
 OBSTACLES = {
     "none": None,
     "missing": Behaviour(exists=False),
@@ -94,7 +96,7 @@ class Scene:
             await asyncio.sleep(0.25)
             self.checker.check_traffic()
             assert not self.checker.failures
-            assert step % 8 or not invariants.check(self.it.state())
+            assert step % 8 or not invariants.check(self.it.state(self.it.new.name))
 
     async def reconnect(self, *names: str, pause: float = 5) -> None:
         for name in names:
@@ -190,6 +192,42 @@ def test_replacement_never_times_out_waiting_for_a_kept_task() -> None:
         assert play.images() == {"db:2": 1}
         await until(it.cluster, lambda: play.images() == {"db:1": 1}, 60)  # its grace period has ended
         assert not play.checker.failures
+
+    run(scene)
+
+
+def test_machine_that_lost_only_its_state_directory_keeps_its_node_and_containers() -> None:
+    async def scene(it: Disaster) -> None:
+        play, machine = Scene(it), it.machines["m1"]
+        for name in ("front", "db"):
+            await play.submit(CreateService(id=name, spec=spec(name, 1, **ON_M1)))
+        await play.deploy_and_back_up()
+        await play.update("front", spec("front", 2, **ON_M1))
+        await asyncio.sleep(30)
+        node_id, before = it.node("m1").view().node_id, it.containers("m1")
+        it.destroy("m2", "m3")
+        machine.kill()
+        machine.storage.wipe()
+        machine.dockerd.images.discard("front:1")
+        machine.dockerd.behaviours["front:1"] = OBSTACLES["missing"]
+        machine._program, it.new = it._idle, machine
+        machine.start()
+        await asyncio.sleep(1)
+        play.checker = RestoreChecker([it.machines[name] for name in ("m1", *WORKERS)], it.backup)
+        assert await it.restore() == ""
+        await play.watch(30)
+        assert it.node("m1").view().node_id == node_id
+        assert before <= it.containers("m1")
+
+        play.repair()
+        await play.watch(30)
+        own = Counter(item.image for item in running_on(it, "m1"))
+        assert (own["front:1"], own["front:2"], own["db:1"]) == (2, 0, 1)
+
+        it.machines["m2"].start()  # its Raft log still has m1 as a member
+        await until(it.cluster, lambda: it.status("m2", via="m1") is NodeState.READY, 60)
+        await until(it.cluster, lambda: not it.node("m2").view().is_manager)
+        assert roles(it.cluster, machine) == [RaftRole.LEADER]
 
     run(scene)
 

@@ -113,7 +113,8 @@ def _describe_images(images: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def _next_steps(reply: dict[str, Any]) -> Iterator[str]:
-    manager, nodes = reply["manager"], reply["backup"]["nodes"]
+    manager = reply["manager"]
+    nodes = [node for node in reply["backup"]["nodes"] if node["id"] != manager["id"]]
     yield from ("", f"Cluster restored: current node ({manager['id']}) is now its only manager.", "")
     if unlock_key := manager.get("unlock_key"):
         yield from ("Autolock is on, with the key that the cluster had when the backup was taken.", "")
@@ -127,8 +128,9 @@ def _next_steps(reply: dict[str, Any]) -> Iterator[str]:
             f"A worker that has not reconnected in {grace} is marked down and its tasks are replaced.",
             "",
         )
-    yield from ("The old managers are now workers, and down. Remove those that are gone for good:", "")
-    yield f"    swarmpy node rm {' '.join(node['id'] for node in nodes if node['role'] == 'manager')}"
+    if others := [node["id"] for node in nodes if node["role"] == "manager"]:
+        yield from ("The old managers are now workers, and down. Remove those that are gone for good:", "")
+        yield f"    swarmpy node rm {' '.join(others)}"
 
 
 def reconnect(parsed: ParsedArgs) -> int:
