@@ -1,0 +1,304 @@
+"""HTTP routes: parsers for the values of `--route`, its service label, and the cluster's route settings.
+
+Every value that reaches the proxy's configuration is matched against a list of allowed characters here.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
+
+LABEL = "io.swarmpy.routes"
+"""Service label: routes separated by semicolons or line breaks."""
+AUTO, INTERNAL, OFF, SECRET = "auto", "internal", "off", "secret"
+"""Values of `Route.tls`."""
+MAX_ROUTES = 100
+"""Routes per service."""
+MAX_LIST = 100
+"""Values of an option that can be repeated."""
+DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
+_EXAMPLE = "shop.example.com/api or host=shop.example.com,port=8080"
+_DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_HOST = rf"(?:\*\.)?(?:{_DNS_LABEL}\.)*{_DNS_LABEL}"
+_PATH = r"(?:/[A-Za-z0-9._~@:+-]+)*"
+_SECRET_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"  # noqa: S105  a pattern for names
+# The proxy computes the hash for every request, so the cost is limited.
+_PASSWORD_HASH = r"\$[56]\$[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}|\$2[aby]\$0[4-8]\$[./A-Za-z0-9]{53}"  # noqa: S105  a pattern
+
+
+class Route(NamedTuple):
+    """Sends the requests for `host` whose path begins with the segments of `path` to a service."""
+
+    host: str
+    """In lower case. `*.example.com` matches exactly one more label."""
+    path: str = "/"
+    port: int = 0
+    """The tasks' port, or 0 for the only one that their image exposes."""
+    tls: str = AUTO
+    secret: str = ""
+    """With `tls` SECRET, the name of the secret that holds the certificate chain and its key."""
+    https_redirect: bool = True
+    strip_path: bool = False
+    redirect: str = ""
+    """A host to redirect to, instead of sending requests to the tasks."""
+    protocol: str = "http"
+    """What the tasks speak: "http" (HTTP/1.1) or "h2c" (HTTP/2 without TLS, as for gRPC)."""
+    sticky: bool = False
+    maintenance: bool = False
+    idle_timeout: int = DEFAULT_IDLE_TIMEOUT
+    """Seconds without data after which a request or WebSocket is closed."""
+    allow: tuple[str, ...] = ()
+    """The client networks (CIDR) that are served; empty for all."""
+    basic_auth: tuple[str, ...] = ()
+    """USER:HASH entries."""
+
+    @property
+    def address(self) -> str:
+        """HOST[/PATH], which is unique in the cluster."""
+        return self.host + self.path.rstrip("/")
+
+    @property
+    def tls_text(self) -> str:
+        """The value of the `tls` option."""
+        return f"{SECRET}:{self.secret}" if self.secret else self.tls
+
+
+class Settings(NamedTuple):
+    """The cluster's route settings."""
+
+    http_port: int = 80
+    https_port: int = 443
+    trusted_proxies: tuple[str, ...] = ()
+    """Networks (CIDR) whose X-Forwarded headers are believed."""
+    proxy_protocol: tuple[str, ...] = ()
+    """Networks (CIDR) whose connections begin with a PROXY protocol header."""
+
+    def url(self, route: Route) -> str:
+        """Return the URL of a route."""
+        scheme, port, usual = (
+            ("http", self.http_port, 80) if route.tls == OFF else ("https", self.https_port, 443)
+        )
+        return f"{scheme}://{route.host}{'' if port == usual else f':{port}'}{route.path.rstrip('/')}"
+
+
+def _quoted(text: str) -> str:
+    return ascii(text[:60])
+
+
+def parse_host(text: str) -> str:
+    """Parse and normalize a host name. Raises ValueError."""
+    host = text.lower().removesuffix(".")
+    if not text.isascii():
+        raise ValueError(f"host {_quoted(text)} is not ASCII: use its Punycode form, which begins with xn--")
+    if len(host) > 253 or not re.fullmatch(_HOST, host) or (host.startswith("*") and host.count(".") < 2):
+        raise ValueError(
+            f"{_quoted(text)} is not a host name: use one such as shop.example.com or *.example.com, "
+            "without a scheme or port"
+        )
+    if host.rpartition(".")[2].isdigit():
+        raise ValueError(f"{host} is an IP address: use a host name, or publish a port instead")
+    return host
+
+
+def _path(text: str) -> str:
+    path = text.removesuffix("/")
+    if len(path) > 200 or not re.fullmatch(_PATH, path) or {".", ".."} & set(path.split("/")):
+        raise ValueError(
+            f"{_quoted(text)} is not a path prefix: use one such as /api/v1, with up to 200 letters, digits "
+            "and . _ ~ @ : + -; it matches everything below it, so it needs no wildcard"
+        )
+    return path or "/"
+
+
+def parse_port(text: str) -> int:
+    """Parse a TCP port. Raises ValueError."""
+    if not re.fullmatch(r"[0-9]{1,5}", text) or not 0 < int(text) < 2**16:
+        raise ValueError(f"{_quoted(text)} is not a port: use a number from 1 to 65535")
+    return int(text)
+
+
+def _network(text: str) -> str:
+    from ipaddress import ip_network
+
+    try:
+        if re.fullmatch(r"[0-9A-Fa-f.:/]{1,50}", text):
+            return str(ip_network(text))
+    except ValueError:
+        pass
+    raise ValueError(f"{_quoted(text)} is not an address or network: use one such as 192.0.2.0/24")
+
+
+def parse_networks(text: str) -> tuple[str, ...]:
+    """Parse addresses or networks separated by commas. Raises ValueError."""
+    if text.count(",") >= MAX_LIST:
+        raise ValueError(f"there are more than {MAX_LIST} networks: use fewer, larger ones")
+    return tuple(_network(item.strip()) for item in text.split(","))
+
+
+def _tls(text: str) -> str:
+    if text not in (AUTO, INTERNAL, OFF) and not re.fullmatch(f"{SECRET}:{_SECRET_NAME}", text):
+        raise ValueError(f"{_quoted(text)} is not valid: use auto, internal, off or secret:NAME")
+    return text
+
+
+def _switch(text: str) -> bool:
+    if text not in ("true", "false"):
+        raise ValueError(f"{_quoted(text)} is not valid: use true or false")
+    return text == "true"
+
+
+def _protocol(text: str) -> str:
+    if text not in ("http", "h2c"):
+        raise ValueError(f"{_quoted(text)} is not valid: use http, or h2c for gRPC")
+    return text
+
+
+def _idle_timeout(text: str) -> int:
+    try:
+        seconds = parse_duration(text) // NANOSECONDS["s"]
+    except ValueError:
+        seconds = 0
+    if not 1 <= seconds <= MAX_IDLE_TIMEOUT:
+        raise ValueError(f"{_quoted(text)} is not valid: use a duration from 1s to 24h")
+    return seconds
+
+
+def _user(text: str) -> str:
+    if not re.fullmatch(rf"[A-Za-z0-9._@-]{{1,64}}:(?:{_PASSWORD_HASH})", text):
+        raise ValueError(
+            "use USER:HASH, with a hash from 'openssl passwd -6', or from 'htpasswd -nB' with a cost of at "
+            "most 8; quote it in a shell, and write $$ for $ in a stack file"
+        )
+    return text
+
+
+_OPTIONS: dict[str, Callable[[str], Any]] = {
+    "host": parse_host,
+    "path": _path,
+    "port": parse_port,
+    "tls": _tls,
+    "https-redirect": _switch,
+    "strip-path": _switch,
+    "redirect": parse_host,
+    "protocol": _protocol,
+    "sticky": _switch,
+    "maintenance": _switch,
+    "idle-timeout": _idle_timeout,
+    "allow": _network,
+    "basic-auth": _user,
+}
+OPTIONS = tuple(_OPTIONS)
+REPEATABLE = ("allow", "basic-auth")
+
+
+def parse_route(text: str) -> Route:
+    """Parse `HOST[/PATH][,KEY=VALUE...]` or `KEY=VALUE[,...]`. Raises ValueError."""
+    fields = [field.strip() for field in text.split(",")]
+    if "://" in fields[0]:
+        raise ValueError(f"{_quoted(fields[0])} has a scheme: omit it, and add tls=off for plain HTTP")
+    if "=" not in fields[0]:
+        host, slash, path = fields[0].partition("/")
+        fields[:1] = [f"host={host}", *([f"path=/{path}"] if slash else [])]
+    return from_options((key.strip(), value.strip()) for key, _, value in (f.partition("=") for f in fields))
+
+
+def from_options(options: Iterable[tuple[str, str]]) -> Route:
+    """Build a route from (key, value) pairs. Raises ValueError."""
+    values: dict[str, Any] = {}
+    for key, text in options:
+        if key not in _OPTIONS:
+            raise ValueError(f"{_quoted(key)} is not a route option: use {', '.join(_OPTIONS)}")
+        try:
+            value = _OPTIONS[key](text)
+        except ValueError as error:
+            raise ValueError(str(error) if key in ("host", "path") else f"{key}: {error}") from None
+        name = key.replace("-", "_")
+        if key in REPEATABLE:
+            value = (*values.get(name, ()), value)
+            if len(value) > MAX_LIST:
+                raise ValueError(f"{key} is given more than {MAX_LIST} times: use fewer")
+        elif name in values:
+            raise ValueError(f"{key} is given twice: keep one, and separate routes with semicolons")
+        values[name] = value
+    if "host" not in values:
+        raise ValueError(f"the host is missing: write a route such as {_EXAMPLE}")
+    values["tls"], _, values["secret"] = values.get("tls", AUTO).partition(":")
+    route = Route(**values)
+    if route.redirect == route.host or route.redirect.startswith("*"):
+        raise ValueError(f"cannot redirect {route.host} to {route.redirect}: name one other host")
+    return route
+
+
+@lru_cache(maxsize=2048)
+def parse(text: str) -> tuple[Route, ...]:
+    """Parse the label's value. Raises ValueError."""
+    parts = [part for part in re.split(r"[;\n]", text) if part.strip()]
+    if not 0 < len(parts) <= MAX_ROUTES:
+        raise ValueError(f"a service can have 1 to {MAX_ROUTES} routes, such as {_EXAMPLE}")
+    routes = tuple(map(parse_route, parts))
+    addresses: set[str] = set()
+    hosts: dict[str, Route] = {}
+    for route in routes:
+        if route.address in addresses:
+            raise ValueError(f"route {route.address} is given twice: keep one")
+        addresses.add(route.address)
+        if hosts.setdefault(route.host, route).tls_text != route.tls_text:
+            raise ValueError(f"the routes of {route.host} differ in tls: a host has one certificate")
+    return routes
+
+
+def routes_of(labels: Mapping[str, str]) -> tuple[Route, ...]:
+    """Return the routes in a service's labels. An invalid value, which an older version may have stored,
+    counts as none.
+    """
+    try:
+        return parse(labels[LABEL]) if LABEL in labels else ()
+    except ValueError:
+        return ()
+
+
+def options_of(route: Route) -> list[tuple[str, str]]:
+    """Return the (key, value) pairs that differ from the defaults, apart from the host and path."""
+    options: list[tuple[str, str]] = []
+    for key in OPTIONS[2:]:
+        name = key.replace("-", "_")
+        value = route.tls_text if key == "tls" else getattr(route, name)
+        if key in REPEATABLE:
+            options += ((key, item) for item in value)
+        elif value != Route._field_defaults[name]:
+            text = str(value).lower() if isinstance(value, bool) else str(value)
+            options.append((key, f"{text}s" if key == "idle-timeout" else text))
+    return options
+
+
+def format_routes(routes: Iterable[Route]) -> str:
+    """Return the label's value for `routes`."""
+    return "; ".join(",".join([one.address, *map("=".join, options_of(one))]) for one in routes)
+
+
+SETTINGS: dict[str, Callable[[str], Any]] = {
+    "route-http-port": parse_port,
+    "route-https-port": parse_port,
+    "route-trusted-proxies": parse_networks,
+    "route-proxy-protocol": parse_networks,
+}
+"""Parsers of the cluster's labels `io.swarmpy.NAME`, in the order of the fields of `Settings`."""
+
+
+def parse_settings(labels: Mapping[str, str]) -> Settings:
+    """Parse the route settings in the cluster's labels. Raises ValueError."""
+    values: dict[str, Any] = {}
+    for field, (name, parser) in zip(Settings._fields, SETTINGS.items(), strict=True):
+        if (text := labels.get(f"io.swarmpy.{name}")) is not None:
+            try:
+                values[field] = parser(text)
+            except ValueError as error:
+                raise ValueError(f"invalid io.swarmpy.{name} (--{name}): {error}") from None
+    settings = Settings(**values)
+    if settings.http_port == settings.https_port:
+        raise ValueError(f"routes cannot use port {settings.http_port} for both HTTP and HTTPS: change one")
+    return settings

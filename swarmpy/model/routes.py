@@ -1,0 +1,86 @@
+"""Value types of a node's HTTP proxy: its desired configuration, its counters and its access log."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from swarmpy.model.labels.routes import Route, Settings
+
+LATENCY_BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000)
+"""Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Server:
+    """A task that takes new requests."""
+
+    task_id: str
+    address: str
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class Backend:
+    """A route and its tasks. `name` is unique, and stays the same while the service has the route."""
+
+    name: str
+    service: str
+    route: Route
+    servers: tuple[Server, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Certificates:
+    """What the proxy needs for TLS. It is kept in memory and tmpfs only."""
+
+    pems: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    """By a route's host, which may be a wildcard: the certificate chain and its private key, as PEM."""
+    acme_thumbprint: str = ""
+    """The ACME account key's thumbprint (base64url). With it, the proxy answers the HTTP-01 challenge for any
+    token on the hosts with `tls=auto`.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class ProxyConfig:
+    """The desired state of a node's proxy."""
+
+    settings: Settings
+    backends: tuple[Backend, ...]
+    certificates: Certificates | None = None
+    """None while they are unknown, as after a restart of the daemon. The proxy then keeps those it has."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackendCounters:
+    """A backend's totals on one node. They survive reloads, but may restart with the daemon or the proxy."""
+
+    service: str
+    route: str
+    """HOST[/PATH]."""
+    responses: tuple[int, ...] = (0,) * 5
+    """Responses by status class, 1xx to 5xx, including those that the proxy made itself."""
+    latency: tuple[int, ...] = (0,) * (len(LATENCY_BOUNDS_MS) + 1)
+    """The tasks' responses by the time until their headers arrived; see LATENCY_BOUNDS_MS. Not cumulative."""
+
+
+@dataclass(frozen=True, slots=True)
+class AccessEntry:
+    """A finished request. `host`, `method` and `path` are the client's text; the query is not logged."""
+
+    at: int
+    """When the request began, in ns since the epoch."""
+    client: str
+    method: str
+    host: str
+    path: str
+    status: int
+    """-1 if the client left before a response."""
+    size: int
+    """Bytes sent to the client."""
+    duration_ms: int
+    service: str = ""
+    """Its name; "" if no route matched."""
+    task_id: str = ""
+    """Empty if the proxy answered."""

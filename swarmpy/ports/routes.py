@@ -1,0 +1,37 @@
+"""Interface to the node's HTTP proxy, a process in the ingress namespace that outlives the daemon."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Mapping
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from swarmpy.model.routes import AccessEntry, BackendCounters, ProxyConfig
+
+
+class ProxyError(Exception):
+    """The proxy cannot be started, configured or queried. The message is user-facing."""
+
+
+class Proxy(Protocol):
+    """A level-triggered HTTP proxy. All methods raise ProxyError."""
+
+    async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
+        """Serve `config` in the network namespace at this path, without failing a request.
+
+        This starts, adopts or restarts the process as needed, and is cheap if nothing has changed. On return,
+        no new request goes to a server that `config` lacks. The TLS handshake fails for a host without a
+        certificate. Returns the hosts whose certificates were left out as unusable, each with the reason.
+        """
+
+    async def busy_tasks(self) -> frozenset[str]:
+        """Return the IDs of the tasks that are no longer servers but still have requests in progress."""
+
+    async def counters(self) -> Mapping[str, BackendCounters]:
+        """Return the counters by backend name; empty if the proxy is not running."""
+
+    def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
+        """Yield the latest requests in the order in which they finished and, with `follow`, later ones."""
+
+    async def stop(self) -> None:
+        """Stop the process, if there is one, and delete its files."""
