@@ -137,10 +137,10 @@ class ImageReplica:
         state = await self._control.read_state()
         if generation == self._store.generation:  # otherwise a push may have ended after the read
             await self._store.sweep(images.blob_sizes(state.images))
-        needed = images.uses(state)
+        unused = {image.id for image in images.unused(state)}
         missing = [image for image in state.images if not self._has(image)]
         self._incomplete = bool(missing)
-        missing.sort(key=lambda image: image.id not in needed)
+        missing.sort(key=lambda image: image.id in unused)
         lost = [image for image in missing if not await self._copy(state, image)]
         if lost:
             names = ", ".join(f"{image.name} ({image.id[:12]})" for image in lost)

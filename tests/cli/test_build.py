@@ -69,6 +69,12 @@ def test_dockerignore_applies_as_windows_saves_it(tmp_path: Path, dockerfile: st
         assert set(tar.getnames()) == {".dockerignore", "Dockerfile", "keep.log", name}
 
 
+def test_a_dockerignore_in_utf_16_is_refused(tmp_path: Path) -> None:
+    (tmp_path / ".dockerignore").write_text("key\r\n", encoding="utf-16")
+    with pytest.raises(ValueError, match="save it as UTF-8"):
+        pack_context(Build("i", str(tmp_path)), "FROM a", io.BytesIO())
+
+
 def test_only_services_of_built_images_are_marked_as_pushed() -> None:
     containers = [{"Image": "app", "Labels": {"a": "b"}}, {"Image": "nginx"}]
     built_images.mark_pushed(

@@ -61,6 +61,14 @@ class _BlockingReader(io.RawIOBase):
         return data
 
 
+def _available_platforms(found: dict[str, Any]) -> list[Any]:
+    """Return the platforms whose content the containerd store has. Engines before 28 do not list them."""
+    manifests = found.get("Manifests") or ()
+    return [
+        one["ImageData"]["Platform"] for one in manifests if one.get("Available") and one.get("ImageData")
+    ]
+
+
 class DockerImages:
     """Implements `EngineImages`. Exports go to `store`."""
 
@@ -72,8 +80,7 @@ class DockerImages:
         found = await self._inspect(name, manifests=1)
         if await self._uses_containerd():  # its ID is a manifest's digest
             image_id = next(filter(None, map(id_in_tag, found.get("RepoTags") or ())), "")
-            available = (one for one in found.get("Manifests") or () if one.get("Available"))
-            if sum(one.get("Kind") == "image" for one in available) > 1:  # pulled since it was tagged
+            if len(_available_platforms(found)) > 1:  # pulled since it was tagged
                 image_id = ""
         else:
             image_id = found["Id"].removeprefix("sha256:")
@@ -89,10 +96,24 @@ class DockerImages:
 
     async def export_platforms(self, local: LocalImage, progress: Callable[[int], None]) -> list[Image]:
         """Copy each platform of an image to the blob store."""
-        from swarmpy.adapters.images.archive import unpack_platforms
+        from swarmpy.adapters.images.archive import unpack, unpack_platforms
 
-        image = await self._export_directly(local, progress)
-        return [image] if image else await self._export_archive(local, progress, unpack_platforms)
+        if image := await self._export_directly(local, progress):
+            return [image]
+        try:
+            return await self._export_archive(local, progress, unpack_platforms)
+        except EngineError as error:
+            if not error.missing:
+                raise
+            # The containerd store fails like this if the image lists a platform that it prefers, but lacks.
+            if not (available := _available_platforms(await self._inspect(local.engine_id, manifests=1))):
+                raise EngineError(
+                    f"{error}. Before version 28, the Engine exports a pulled image only if it has this "
+                    "host's platform too: pull it without --platform as well"
+                ) from None
+        return [
+            await self._export_archive(local, progress, unpack, platform=json.dumps(one)) for one in available
+        ]
 
     async def _export_directly(self, local: LocalImage, progress: Callable[[int], None]) -> Image | None:
         info = await self._client.request("GET", "/info")
@@ -121,8 +142,9 @@ class DockerImages:
         local: LocalImage,
         progress: Callable[[int], None],
         unpack: Callable[[IO[bytes], FileBlobStore], T],
+        **query: str,
     ) -> T:
-        async with self._client.stream("GET", f"/images/{local.engine_id}/get") as response:
+        async with self._client.stream("GET", f"/images/{local.engine_id}/get", query=query) as response:
             reader = cast("IO[bytes]", _BlockingReader(response.content, progress))
             return await _in_thread(lambda: unpack(reader, self._store), response.close)
 

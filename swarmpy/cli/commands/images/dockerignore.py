@@ -42,11 +42,13 @@ def parse(text: str) -> list[Rule]:
         pattern = posixpath.normpath(f"{prefix}{path}".strip())  # Docker cleans twice, so `./!a` is `!a`
         exception, pattern = pattern.startswith("!"), pattern.removeprefix("!")
         try:
+            if "\0" in line:
+                raise ValueError("the file is not UTF-8, so nothing would be ignored; save it as UTF-8")
             if not pattern:
                 raise ValueError("`!` must be followed by a path in the context")
             rules.append(Rule(pattern, exception, _compile(pattern)))
         except (ValueError, re.error) as error:
-            raise ValueError(f"line {number} of .dockerignore, {line.strip()!r}: {error}") from None
+            raise ValueError(f"line {number} of .dockerignore, {line.strip()[:80]!r}: {error}") from None
     return rules
 
 
