@@ -135,6 +135,17 @@ groups:
           summary: "The update of service {{ $labels.service }} is paused after a failure."
           description: "Update the service again, or roll it back."
 
+      - alert: SwarmpyTaskWaitingForVolume
+        expr: max by (job, service) (swarmpy_service_tasks_waiting_for_volume) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service {{ $labels.service }} does not start, because its data is not available."
+          description: >-
+            Start the node that has its volume. `swarmpy service ls` names the node, and the commands that
+            start it on an older copy (`volume use`), a backup (`volume import`) or no data (`volume rm --force`).
+
       - alert: SwarmpyTasksPending
         expr: max by (job) (swarmpy_scheduler_pending_tasks) > 0
         for: 15m

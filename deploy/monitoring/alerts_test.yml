@@ -111,6 +111,16 @@ tests:
           - {labels: '{alertname="SwarmpyUpdatePaused"}', value: 1}
           - {labels: '{alertname="SwarmpyTasksPending"}', value: 1}
 
+  - name: a task waits for the node with its data
+    interval: 1m
+    input_series:
+      - {series: 'swarmpy_service_tasks_waiting_for_volume{job="swarmpy", service="db"}', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SwarmpyTaskWaitingForVolume"}', value: 1}
+
   - name: a node that is down explains the unreachable peers
     interval: 1m
     input_series:

@@ -232,7 +232,7 @@ class Agent:
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
-            devices=self._devices,
+            devices=self._devices, volumes=volumes,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine)
         handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)

@@ -44,6 +44,7 @@ class VolumeStreams:
         """Return the handlers by stream kind."""
         kinds = {
             vs.LIST: self._list,
+            vs.MARK: self._mark,
             vs.REMOVE: self._remove,
             vs.EXPORT: self._export,
             vs.IMPORT: self._import,
@@ -64,6 +65,8 @@ class VolumeStreams:
     async def _list(self, channel: Channel, body: Body) -> None:
         params = msgspec.convert(body, vs.ListParams)
         volumes = await self._volumes.find(params.name)
+        if params.survey:
+            volumes = [await self._surveyed(volume) for volume in volumes if volume.name in params.survey]
         with suppress(TimeoutError):
             async with asyncio.timeout(SIZE_TIMEOUT):
                 for index, volume in enumerate(volumes):
@@ -72,6 +75,17 @@ class VolumeStreams:
                             volumes[index] = replace(volume, size=await self._volumes.size(volume))
         for volume in volumes:
             await channel.send({"volume": msgspec.to_builtins(volume)})
+        await channel.send({"end": True})
+
+    async def _surveyed(self, volume: vs.LocalVolume) -> vs.LocalVolume:
+        empty = False
+        with suppress(VolumeError):  # removed meanwhile, or unreadable
+            empty = volume.on_disk and await self._volumes.is_empty(volume)
+        return replace(volume, empty=empty, mark=await self._volumes.read_mark(volume))
+
+    async def _mark(self, channel: Channel, body: Body) -> None:
+        params = msgspec.convert(body, vs.MarkParams)
+        await self._volumes.write_mark(params.name, params.mark)
         await channel.send({"end": True})
 
     async def _remove(self, channel: Channel, body: Body) -> None:

@@ -28,6 +28,7 @@ from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.devices import usable_devices
 from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
+from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
 
@@ -146,12 +147,13 @@ def _port(port: Port) -> Json:
 
 
 def service_status(state: ClusterState, item: Service) -> Json:
-    """Return RunningTasks, DesiredTasks and CompletedTasks for `service ls`.
+    """Return RunningTasks, DesiredTasks and CompletedTasks for `service ls`, and VolumeWaits if any.
 
     A task on a lost node keeps its last state but is no longer desired, so it does not count as running.
     """
     tasks = state.tasks_of(item.id)
-    return {
+    waits = [task.status.err for task in tasks if is_blocked(task)]
+    return ({"VolumeWaits": waits} if waits else {}) | {
         "RunningTasks": sum(
             task.status.state == TaskState.RUNNING and task.desired == TaskState.RUNNING for task in tasks
         ),

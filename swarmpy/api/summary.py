@@ -21,6 +21,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.stack import NAMESPACE_LABEL
+from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -150,6 +151,7 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "can_roll_back": bool(service.requested.previous_spec),
         "failing": failing.summary if failing else "",
         "pending": next((task.status.err for task in waiting if task.desired <= TaskState.RUNNING), ""),
+        "volume_wait": next((task.status.err for task in tasks if is_blocked(task)), ""),
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
         "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
         "networks": {network.target: "" for network in spec.task_template.networks}

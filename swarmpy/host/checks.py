@@ -89,6 +89,7 @@ def findings(seen: Observed) -> list[Finding]:
         _clock,
         _quorum,
         _certificate,
+        _volume_affinity,
     )
     return [finding for check in checks for finding in check(seen)]
 
@@ -286,3 +287,10 @@ def _certificate(seen: Observed) -> Iterator[Finding]:
         yield Finding("certificate", "warning", f"expires on {until} and is overdue for renewal", fix)
     else:
         yield Finding("certificate", "ok", f"valid until {until}; it is renewed automatically")
+
+
+def _volume_affinity(seen: Observed) -> Iterator[Finding]:
+    affinity = (seen.status or {}).get("cluster", {}).get("volume_affinity")
+    if affinity in ("preferred", "none"):
+        message = f"the default volume affinity is {affinity}: a database can start on an empty volume"
+        yield Finding("volumes", "warning", message, "Run `swarmpy swarm update --volume-affinity auto`.")

@@ -24,6 +24,8 @@ from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
+from swarmpy.manager.volumes.mover import VolumeMover
+from swarmpy.manager.volumes.surveyor import VolumeSurveyor
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m
 from swarmpy.model.commands import DaemonStopping, LeaveCluster
@@ -288,6 +290,9 @@ class Manager:
                     self._store, self._streams.open, self._writer.submit, self._writer.now
                 )
                 group.create_task(autoscaler.run(), name="autoscaler")
+                volumes = self._store, self._streams.open, self._writer.submit
+                group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
+                group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
                 group.create_task(self._reachability.run(), name="reachability")
         except* RaftError as errors:
             logger.info("leader services stopped: reason=%s", errors.exceptions[0])

@@ -21,7 +21,9 @@ from swarmpy.model.objects import (
     RootRotation,
     Task,
     TaskStatus,
+    VolumeMove,
 )
+from swarmpy.model.streams.volumes import LocalVolume
 
 
 class Command(codec.StrictStruct, frozen=True, kw_only=True):
@@ -325,10 +327,12 @@ class ReleaseVolume(Command, frozen=True, kw_only=True, tag="release-volume"):
     node_id: str
     holder: str
     moved_to: str = ""
+    move: str = ""
+    """The ID of the `VolumeMove` that this commits, if the leader made the copy."""
 
 
 class RecordVolume(Command, frozen=True, kw_only=True, tag="record-volume"):
-    """Record that a node's volume was filled by an import, so that services that mount it prefer the node."""
+    """Make a node's volume the current copy, after an import or because the user chose it."""
 
     name: str
     node_id: str
@@ -340,6 +344,44 @@ class ForgetVolume(Command, frozen=True, kw_only=True, tag="forget-volume"):
     name: str
     node_id: str
     holder: str = ""
+
+
+class MoveVolume(Command, frozen=True, kw_only=True, tag="move-volume"):
+    """Have the leader move a node's volume, and those that its tasks also use. The caller generates `id`.
+
+    The result's ID is that of the move, which is an earlier one if that has the same target.
+    """
+
+    id: str
+    name: str
+    node_id: str
+    target: str
+    overwrite: bool = False
+
+
+class CancelMove(Command, frozen=True, kw_only=True, tag="cancel-move"):
+    """Cancel the move that a user requested for the volume `name`, from any node unless `node_id` is set."""
+
+    name: str
+    node_id: str = ""
+
+
+class ReportMove(Command, frozen=True, kw_only=True, tag="report-move"):
+    """Record the progress or the failure of a move. Refused if the move has been cancelled."""
+
+    move: VolumeMove
+
+
+class ReportSurvey(Command, frozen=True, kw_only=True, tag="report-survey"):
+    """Record which nodes have the volumes `names`, asked on behalf of `tasks` at the state's `version`.
+
+    `volumes` has an entry for each node that answered, by ID.
+    """
+
+    version: int
+    names: tuple[str, ...]
+    tasks: tuple[str, ...]
+    volumes: dict[str, tuple[LocalVolume, ...]]
 
 
 class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
@@ -373,7 +415,9 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
 
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
-VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume
+MoveCommand = MoveVolume | CancelMove | ReportMove
+
+VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume | ReportSurvey | MoveCommand
 
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer
 

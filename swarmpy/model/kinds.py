@@ -169,6 +169,7 @@ VOLUME: Kind[Volume] = Kind(
         "node": _by_node,
         "user": lambda item: tuple(user.name for user in (*item.users, *item.left_by)),
         "held": lambda item: ("",) if item.hold else (),
+        "moving": lambda item: ("",) if item.move else (),
     },
     redacted=("options",),  # those of a CIFS share include its password
 )

@@ -17,6 +17,7 @@ from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
+from swarmpy.model.streams.volumes import MarkParams
 
 
 class NodeNetwork(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +52,10 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Generic resources assigned to the task."""
     job: bool = False
     node_networks: tuple[NodeNetwork, ...] = ()
+    exclusive_volumes: tuple[str, ...] = ()
+    """Its single-writer volumes. It does not start while a container that is being stopped writes to one."""
+    marks: tuple[MarkParams, ...] = ()
+    """What to store beside the volumes that it writes to, when it starts."""
 
     @property
     def name(self) -> str:

@@ -96,6 +96,10 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     feature_level: int = 0
     """The highest feature level that was ever used. A node below it cannot read the Raft log."""
     root_rotation: RootRotation | None = None
+    volume_affinity: str = ""
+    """The volume affinity if no label sets one; "" in a cluster from before 0.3.0. It is not in the spec,
+    because some clients send a spec without its labels.
+    """
 
     @property
     def view(self) -> SwarmSpec:
@@ -527,6 +531,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether the task has run and its named volumes were entered in `Volume` objects."""
     after_hold: bool = False
     """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
+    volumes_surveyed: bool = False
+    """Whether the nodes have been asked which of them has its volumes."""
 
     @property
     def slot_key(self) -> int | str:
@@ -620,6 +626,32 @@ class VolumeHold(StrictStruct, frozen=True, gc=False):
     reason: str = ""
 
 
+MovePhase = Literal["queued", "copying", "stopping", "finishing", "committing", "failed"]
+"""The steps of a volume move. Its tasks run until `stopping`."""
+
+
+class VolumeMove(StrictStruct, frozen=True, kw_only=True):
+    """A move that the leader carries out. Each volume that takes part has it, on the source node."""
+
+    id: str
+    target: str
+    """A node ID."""
+    requested: bool = False
+    """Whether a user asked for it. Otherwise a planner did, and tries again if it fails."""
+    overwrite: bool = False
+    phase: MovePhase = "queued"
+    since: int = 0
+    """When the phase began (cluster time, ns)."""
+    copied: int = 0
+    total: int = 0
+    """Bytes processed in this phase, and the size of all volumes that take part."""
+    error: str = ""
+    error_code: str = ""
+    """The last failure, and the name of its class in model/errors.py."""
+    failed_on: tuple[str, ...] = ()
+    """The targets of the latest attempts that failed, oldest first."""
+
+
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """What the cluster knows about a named volume on one node. The Engine knows whether it still exists."""
 
@@ -643,6 +675,11 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether the object exists only for its hold, and is deleted with it."""
     resumed: bool = False
     """Whether it was an old copy when a slot left its current data elsewhere and started on it."""
+    move: VolumeMove | None = None
+    found: bool = False
+    """Whether a survey found it on the node, and no task has used it since."""
+    restored_from: int = 0
+    """After a restore, the cluster time (ns) up to which this is right; 0 once its node confirms it."""
 
 
 class Blob(StrictStruct, frozen=True, gc=False):

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
+from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import encrypted_port
@@ -23,7 +24,7 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
-from swarmpy.plan.features import AUTOLOCK, FEATURE_LEVEL
+from swarmpy.plan.features import AUTO_AFFINITY, FEATURE_LEVEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 
@@ -61,6 +62,8 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         subnet_size=size,
         data_path_port=request.data_path_port or 4789,
         network_keys=KeyRing(seed=entropy.token(32).hex()),
+        volume_affinity=AUTO,
+        feature_level=AUTO_AFFINITY.level,
     )
     if request.auto_lock:
         cluster_object = _with_autolock(cluster_object, entropy)
@@ -70,7 +73,7 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
 def _with_autolock(created: Cluster, entropy: Entropy) -> Cluster:
     spec = compact_json({**json.loads(created.spec), "EncryptionConfig": {"AutoLockManagers": True}})
     unlock_key = make_unlock_key(entropy.token)
-    return replace(created, spec=spec, unlock_key=unlock_key, feature_level=AUTOLOCK.level)
+    return replace(created, spec=spec, unlock_key=unlock_key)
 
 
 async def first_description(sockets: Sockets, hostname: str) -> NodeDescription:

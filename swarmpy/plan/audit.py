@@ -43,6 +43,10 @@ ROUTINE_COMMANDS = (
     c.ReleaseVolume,
     c.RecordVolume,
     c.ForgetVolume,
+    c.MoveVolume,
+    c.CancelMove,
+    c.ReportMove,
+    c.ReportSurvey,
     c.AutoscaleService,
 )
 """Commands that nodes and the leader's loops send, or that are steps of an operation with a line of its own.

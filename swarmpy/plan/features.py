@@ -7,6 +7,7 @@ from then on no older node can become a manager. Tasks are scheduled only on nod
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
-from swarmpy.model.labels import autoscale, cron, dependencies
+from swarmpy.model.labels import autoscale, cron, dependencies, volumes
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
@@ -60,6 +61,9 @@ ADOPTION = Feature("reports of running tasks after a restore", 2)
 EXPORTS = Feature("exports of pushed images from Engines", 2)
 BIND_SOURCES = Feature("checks of bind sources", 2)
 NODE_SETS = Feature("constraints that list several node IDs", 2)
+AUTO_AFFINITY = Feature("volumes with the affinity auto", 2)
+VOLUME_MOVES = Feature("volume moves by the leader", 2)
+VOLUME_SURVEYS = Feature("volume surveys", 2)
 
 LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, cron.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
 """The feature that each service label turns on."""
@@ -84,6 +88,16 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
     return [feature for feature, uses in used if uses]
 
 
+def used_by_affinity(labels: Mapping[str, str]) -> list[Feature]:
+    """Return the features that the volume affinity of a service or a cluster spec uses."""
+    return [AUTO_AFFINITY] if labels.get(volumes.LABEL) == volumes.AUTO else []
+
+
+def is_in_use(state: ClusterState, feature: Feature) -> bool:
+    """Return whether the cluster has used the feature's level, so that a planner may rely on it."""
+    return state.cluster is not None and state.cluster.feature_level >= feature.level
+
+
 def used_by_command(command: commands.AnyCommand) -> list[Feature]:
     """Return the features that a command uses. Raises InvalidArgument if its spec is malformed."""
     match command:
@@ -94,6 +108,7 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
             parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
             labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
+            labelled += used_by_affinity(spec.labels)
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.AutoscaleService():
             return [AUTOSCALE]
@@ -105,10 +120,10 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [REBALANCE]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
-        case commands.HoldVolume() | commands.RecordVolume():
-            return [VOLUMES]
         case commands.RecordImage() | commands.RecordPlatforms():
             return [IMAGES if isinstance(command, commands.RecordImage) else PLATFORMS]
+        case commands.HoldVolume() | commands.RecordVolume() | commands.MoveVolume():
+            return [VOLUME_MOVES if isinstance(command, commands.MoveVolume) else VOLUMES]
     return []
 
 

@@ -63,6 +63,8 @@ class ObservedContainer:
     hostname: str = ""
     image: str = ""
     """The reference that it was created from."""
+    written_volumes: tuple[str, ...] = ()
+    """The names of the volumes that it mounts read-write."""
     image_volumes: tuple[str, ...] = ()
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
 

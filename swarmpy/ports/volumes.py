@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
 
 
 class VolumeError(Exception):
@@ -62,6 +62,14 @@ class Volumes(Protocol):
 
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
+
+    async def read_mark(self, volume: LocalVolume) -> Mark | None:
+        """Return the volume's mark, or None if it has no readable one."""
+
+    async def write_mark(self, name: str, mark: Mark) -> None:
+        """Durably store a mark with a volume of the `local` driver, outside its data, unless it has a later
+        one. The mark is removed with the volume.
+        """
 
     async def remove(self, name: str) -> None:
         """Remove a volume that no container refers to."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from swarmpy.sim.scenarios.outcome import Outcome
 
-SCENARIOS = ("cluster", "consensus")
+SCENARIOS = ("cluster", "consensus", "volumes")
 
 
 class TracebackRecorder(logging.Handler):
@@ -61,6 +61,13 @@ def run_seed(
             worker_count = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
             outcome = ClusterScenario(seed, managers=min(members, managers or 3), workers=worker_count,
                               duration=duration or 9.0, faults=faults, sink=sink).run()  # fmt: skip
+        elif scenario == "volumes":
+            from swarmpy.sim.scenarios.volumes import VolumeScenario
+
+            outcome = VolumeScenario(
+                seed, managers=managers or (1, 3)[seed % 2], workers=2 if workers is None else workers,
+                duration=duration or 120.0, faults=faults, sink=sink,
+            ).run()  # fmt: skip
         else:
             outcome = ConsensusScenario(
                 seed, members=members, duration=duration or 10.0, faults=faults, sink=sink

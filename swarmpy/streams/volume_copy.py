@@ -49,10 +49,10 @@ class VolumeCopy(Protocol):
 
 
 async def find_volumes(
-    open_stream: OpenStream, node: Node, name: str = "", *, sizes: bool = False
+    open_stream: OpenStream, node: Node, name: str = "", *, sizes: bool = False, survey: tuple[str, ...] = ()
 ) -> list[vs.LocalVolume]:
-    """Return the node's volume `name`, or all of its volumes."""
-    params, volumes, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes)), [], 0
+    """Return the node's volume `name`, or all of its volumes. See `ListParams` for `survey`."""
+    params, volumes, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes, survey=survey)), [], 0
     try:
         async with asyncio.timeout(LIST_TIMEOUT), open_stream(node, vs.LIST, params) as stream:
             while "end" not in (message := await stream.recv()):

@@ -13,7 +13,7 @@ from swarmpy.web.upstream import Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
 UPDATE_ATTEMPTS = 3
-_VOLUME_FIELDS = ("name", "node", "driver", "status", "services", "containers", "created_at")
+_VOLUME_FIELDS = ("name", "node", "driver", "status", "move", "services", "containers", "created_at")
 _CONFLICT = "update out of sequence"
 
 
@@ -59,7 +59,7 @@ async def service_stats(upstream: Upstream, service_id: str) -> Json:
 async def volumes(upstream: Upstream, _id: str) -> Json:
     """Return the volumes of all nodes."""
     listed = await upstream.get("/swarmpy/v1/volumes")
-    rows = [{field: volume[field] for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
+    rows = [{field: volume.get(field) for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
     return {"volumes": rows, "unreachable": listed["unreachable"]}
 
 

@@ -16,9 +16,10 @@ def create(cluster, name, mount, *flags):
     return warnings, cluster.wait_running(name, 1)[0]["Node"]
 
 
+@pytest.mark.full
 def test_task_keeps_its_data_through_an_update(cluster):
     warnings, home = create(cluster, "kept", "src=kept,dst=/data")
-    assert "--volume-affinity required" in warnings
+    assert not warnings
     [old] = cluster.container_ids("kept", home)
     cluster.engine("exec", old, "sh", "-c", "echo saved > /data/file", node=home)
     cluster.create("crowd", "--replicas", "2", "--constraint", f"node.hostname=={home}")
@@ -34,7 +35,7 @@ def test_task_keeps_its_data_through_an_update(cluster):
 
 @pytest.mark.full
 def test_drain_leaves_a_preferred_volume_behind_and_waits_for_a_required_one(cluster):
-    _, home = create(cluster, "loose", "src=drained,dst=/data")
+    _, home = create(cluster, "loose", "src=drained,dst=/other", "--volume-affinity", "preferred")
     assert create(cluster, "tied", "src=drained,dst=/data", "--volume-affinity", "required") == ("", home)
     warnings = cluster.swarmpy("node", "update", "--availability", "drain", home).stderr
     assert f"volume drained stays on node {home}: loose.1 starts on another node" in warnings
@@ -64,4 +65,4 @@ def test_cluster_default_survives_docker_swarm_update(cluster):
         labels = cluster.docker("info", "--format", "{{json .Swarm.Cluster.Spec.Labels}}").stdout
         assert f'"{LABEL}":"required"' in labels
     finally:
-        cluster.swarmpy("swarm", "update", "--volume-affinity", "preferred")
+        cluster.swarmpy("swarm", "update", "--volume-affinity", "auto")

@@ -73,7 +73,8 @@ def test_import_move_export_and_remove(cluster: Cluster, tmp_path: Path) -> None
     assert "several nodes (w1, w2)" in fails("rm", "files")
     cluster.swarmpy("volume", "rm", "--node", "w1", "files")
     assert cluster.swarmpy("volume", "inspect", "-f", "{{.Node}}", "files").stdout == "w2\n"
-    cluster.swarmpy("volume", "rm", "files")
+    assert "may exist nowhere else" in fails("rm", "files")
+    cluster.swarmpy("volume", "rm", "--force", "files")
     assert not [
         node for node in ("w1", "w2") if "swarmpy-staging" in cluster.engine("volume", "ls", node=node).stdout
     ]

@@ -12,9 +12,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.volumes import catalog
+from swarmpy.api.volumes import catalog, moves
+from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
+from swarmpy.model.commands import CancelMove, CreateService, UpdateNode, UpdateService
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import Node, NodeDescription
@@ -48,7 +49,6 @@ class Database(ClusterHarness):
         spec = json.loads(
             service_spec("db", replicas=1, image="web:1", mark="1", constraints=("node.role==worker",))
         )
-        spec["Labels"]["io.swarmpy.volume-affinity"] = "required"
         spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [
             {"Source": name, "Target": f"/{name}"} for name in NAMES
         ]
@@ -73,18 +73,20 @@ class Database(ClusterHarness):
             content[name] = self.latest[name] = self.latest[name] + b"+"
         self.starts.append(node)
 
-    def operate(self, work: Callable[[VolumeOperations], Awaitable[Any]]) -> asyncio.Future[Any]:
+    def operate(self, work: Callable[[Any], Awaitable[Any]], kind=VolumeOperations) -> asyncio.Future[Any]:
         """Start an operation on a follower."""
 
         async def emit(event: dict[str, Any]) -> None:
             self.events.append(event)
 
-        operations = VolumeOperations(self.control(self.server), lambda: f"holder{next(self._ids)}", emit)
+        operations = kind(self.control(self.server), lambda: f"holder{next(self._ids)}", emit)
         return self.stage.loop.spawn(self.box(self.server).process, work(operations))
 
     def move(self, *, overwrite: bool = False) -> asyncio.Future[Any]:
         source, target = self.nodes[self.source], self.nodes[self.target]
-        return self.operate(lambda operations: operations.move("data", source, target, overwrite=overwrite))
+        return self.operate(
+            lambda moves: moves.move("data", source, target, overwrite=overwrite), VolumeMoves
+        )
 
     async def wait_for_message(self, key: str) -> None:
         """Return when a message with `key` is sent on any channel."""
@@ -93,7 +95,9 @@ class Database(ClusterHarness):
         await asyncio.wait_for(sent.wait(), 30)
 
 
-def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> None:
+@pytest.mark.parametrize("by_leader", [True, False])
+def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request(by_leader, monkeypatch) -> None:
+    monkeypatch.setattr(moves, "_leader_can_move", lambda _state: by_leader)
     db = Database()
 
     async def scenario() -> None:
@@ -103,13 +107,16 @@ def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> 
         assert any("bytes" in event for event in db.events)
         assert db.box(db.source).volumes.content["data"] + b"+" == db.latest["data"], "the source is kept"
         db.source, db.target = db.target, db.source
-        with pytest.raises(AlreadyExists, match=r"old copy of volume data .* volume wal .*: use --overwrite"):
-            await db.move()
-        with pytest.raises(AlreadyExists, match=r"volume rm --node \S+ data wal`, then drain again"):
-            await db.operate(lambda operations: operations.move_all(db.nodes[db.source]))
-        assert len(db.starts) == 2, "a refused move stops no task"
-        await db.move(overwrite=True)
+        await db.operate(lambda moves: moves.move_all(db.nodes[db.source]), VolumeMoves)
         assert (db.starts, db.stale_starts) == ([db.target, db.source, db.target], [])
+        db.source, db.target = db.target, db.source
+        await db.operate(lambda operations: operations.remove("wal", db.nodes[db.target]))
+        db.box(db.target).volumes.content["wal"] = b"precious"
+        with pytest.raises(AlreadyExists, match=r"a volume wal that is not empty: .*--overwrite"):
+            await db.move()
+        assert len(db.starts) == 3, "a refused move stops no task"
+        await db.move(overwrite=True)
+        assert (db.starts[3:], db.stale_starts) == ([db.target], [])
 
     db.run(scenario)
 
@@ -133,23 +140,21 @@ def test_failure_during_a_move_loses_nothing(victim: str, step: str) -> None:
             db.box(name).start()
         await asyncio.sleep(60)
 
-        if victim == "leader":
-            await moving
-        elif victim != "server":
+        if victim in ("source", "target"):
             assert moving.exception() is None or isinstance(moving.exception(), ClusterError)
-        moved = victim != "server" and moving.exception() is None
+        moved = victim not in ("source", "target") or moving.exception() is None
         assert len(db.running()) == len(db.running(db.target if moved else db.source)) == 1
         assert not db.box(db.target).volumes.staging
         if not db.running(db.target):
-            await db.move(overwrite=step == "commit")
+            await db.move()
         assert db.running(db.target)
         assert not db.stale_starts
 
     db.run(scenario)
 
 
-def test_manager_that_lost_its_lease_cannot_commit() -> None:
-    """Its streams survive, while the others let the hold expire and the task writes on."""
+def test_leader_that_was_cut_off_leaves_the_move_to_the_next() -> None:
+    """Its streams survive, while the others elect a leader who starts the move again."""
     db = Database(size=20 * MIB)
 
     async def scenario() -> None:
@@ -157,15 +162,58 @@ def test_manager_that_lost_its_lease_cannot_commit() -> None:
         db.box(db.target).volumes.has_rsync = False  # so that the data is copied during the hold
         moving = db.move()
         await db.wait_for_message("data")
-        others = [db.box(name).host for name in ("m1", "m2", "m3") if name != db.server]
-        heal = db.stage.net.partition([db.box(db.server).host], others)
-        await db.until(lambda: len(db.starts) == 2, 60)
+        others = [db.box(name).host for name in ("m1", "m2", "m3") if name != db.leader]
+        heal = db.stage.net.partition([db.box(db.leader).host], others)
+        await db.until(lambda: len(db.starts) == 2, 120)
         heal()
-        with pytest.raises(ClusterError):
+        await moving
+        await asyncio.sleep(120)
+        assert (db.running(db.target), db.stale_starts) == (db.running(), [])
+        assert (db.starts[-1], db.box(db.target).volumes.content) == (db.target, db.latest)
+
+    db.run(scenario)
+
+
+def test_cancelled_move_restarts_the_task_where_it_was() -> None:
+    db = Database(size=20 * MIB)
+
+    async def scenario() -> None:
+        await db.deploy()
+        db.box(db.target).volumes.has_rsync = False  # so that the data is copied during the hold
+        moving = db.move()
+        await db.wait_for_message("data")
+        await db.on("m1", lambda: db.control("m1").submit(CancelMove(name="wal")))
+        with pytest.raises(FailedPrecondition, match="was cancelled"):
             await moving
         await asyncio.sleep(5)
         assert (db.starts, db.stale_starts) == ([db.source, db.source], [])
-        assert not db.box(db.target).volumes.content
+        assert (db.box(db.target).volumes.content, db.box(db.target).volumes.staging) == ({}, [])
+
+    db.run(scenario)
+
+
+def test_only_copy_is_removed_only_with_force_and_an_old_one_used_only_on_request() -> None:
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        await db.move()
+        old, new = db.nodes[db.source], db.nodes[db.target]
+        db.box(db.target).kill(power=True)
+        await asyncio.sleep(60)
+        with pytest.raises(FailedPrecondition, match=r"the copy on node .* is not available"):
+            await db.operate(lambda operations: operations.remove("data", old))
+        for name in NAMES:
+            assert not db.running()
+            await db.operate(lambda operations, name=name: operations.use(name, old))
+            await asyncio.sleep(5)
+        assert db.running(db.source)
+        db.box(db.target).start()
+        await asyncio.sleep(15)
+        with pytest.raises(FailedPrecondition, match=r"db\.1 left behind, .*--force"):
+            await db.operate(lambda operations: operations.remove("data", new))
+        await db.operate(lambda operations: operations.remove("data", new, force=True))
+        assert list(db.box(db.target).volumes.content) == ["wal"]
 
     db.run(scenario)
 

@@ -27,9 +27,6 @@ services:
       test: pg_isready -h 127.0.0.1 -U postgres
       interval: 5s
       start_period: 1m
-    deploy:
-      labels:
-        io.swarmpy.volume-affinity: required # wait for the node with the data instead of starting empty
 
   schema:
     image: postgres:17

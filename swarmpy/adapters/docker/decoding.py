@@ -89,6 +89,9 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         finished_at=parse_timestamp(str(state.get("FinishedAt") or "")),
         ports=_published_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
         image=str((inspected.get("Config") or {}).get("Image") or ""),
+        written_volumes=tuple(
+            item["Name"] for item in inspected.get("Mounts") or () if item.get("RW") and item.get("Name")
+        ),
         image_volumes=_image_volumes(inspected),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )

@@ -19,8 +19,8 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, rsync
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass, VolumeContainer
+from swarmpy.adapters.volumes import files, marks, rsync
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
 
@@ -136,6 +136,19 @@ class EngineVolumes:
         """Return whether the volume has no files."""
         with _volume_errors(f"read volume {volume.name}"):
             return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
+
+    async def read_mark(self, volume: LocalVolume) -> Mark | None:
+        """Return the volume's mark."""
+        return (
+            await asyncio.to_thread(marks.read, Path(volume.mountpoint)) if volume.driver == "local" else None
+        )
+
+    async def write_mark(self, name: str, mark: Mark) -> None:
+        """Store a mark with the volume, unless a plugin provides that."""
+        volume = await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
+        if volume["Driver"] == "local":
+            with _volume_errors(f"mark volume {name}"):
+                await asyncio.to_thread(marks.write, Path(volume["Mountpoint"]), mark)
 
     async def remove(self, name: str) -> None:
         """Remove a volume. Deleting its files can take long."""

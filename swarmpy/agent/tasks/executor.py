@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -17,7 +18,9 @@ from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
 from swarmpy.plan.agent.tasks.model import Create, EngineAction, Pull, Remove, Start, Stop
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
-from swarmpy.ports import Engine, EngineError, NameConflictError, Sockets, TaskMounts
+from swarmpy.ports import Engine, EngineError, NameConflictError, Sockets, TaskMounts, VolumeError, Volumes
+
+logger = logging.getLogger(__name__)
 
 MAX_CONCURRENT_STARTS = 2
 """Roughly the core count of a small host. More concurrency only slows every start."""
@@ -49,8 +52,9 @@ class TaskExecutor:
         on_progress: Callable[[str, str], None] = lambda _task_id, _message: None,
         *,
         devices: DeviceGrants,
+        volumes: Volumes | None = None,
     ) -> None:
-        self._devices = devices
+        self._devices, self._volumes = devices, volumes
         self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
         self._engine, self._networks, self._sockets = engine, networks, sockets
         self._creates, self._starts, self._puller = (
@@ -78,6 +82,7 @@ class TaskExecutor:
                             pass  # no earlier start is still queued
                     return await self._create(action)
             case Start():
+                await self._mark_volumes(action)
                 async with self._starts.acquire():
                     if action.mounts is not None:
                         await self._prepare_mounts(action.key, action.mounts)
@@ -87,6 +92,15 @@ class TaskExecutor:
             case Remove():
                 await self._engine.remove(action.container_id)
         return ""
+
+    async def _mark_volumes(self, action: Start) -> None:
+        """A mark matters only after a restore, so a task also starts if it cannot be written."""
+        for item in action.marks:
+            try:
+                if self._volumes is not None:
+                    await self._volumes.write_mark(item.name, item.mark)
+            except (EngineError, VolumeError) as error:
+                logger.warning("cannot mark a volume: volume=%s error=%s", item.name, error)
 
     async def _create(self, action: Create) -> str:
         """Create the container and connect its remaining networks; the create request takes only one.

@@ -48,7 +48,16 @@ from swarmpy.plan.agent.tasks.model import (
 )
 from swarmpy.plan.agent.tasks.readiness import AwaitPorts
 from swarmpy.plan.template import NodeContext
-from swarmpy.ports import Disk, Engine, EngineError, EngineUnavailableError, NodeClock, Sockets, TaskMounts
+from swarmpy.ports import (
+    Disk,
+    Engine,
+    EngineError,
+    EngineUnavailableError,
+    NodeClock,
+    Sockets,
+    TaskMounts,
+    Volumes,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -138,6 +147,7 @@ class Worker:
         on_engine_status: Callable[[str], None],
         fetcher: ImageFetcher | None = None,
         devices: DeviceGrants | None = None,
+        volumes: Volumes | None = None,
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._mounts, self._state, self._trigger = mounts, state, trigger
@@ -167,6 +177,7 @@ class Worker:
             fetcher,
             self._report_progress,
             devices=self._devices,
+            volumes=volumes,
         )
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""

@@ -172,6 +172,8 @@ def _services(state: ClusterState) -> Iterator[Metric]:
     paused = ((labels, update in ("paused", "rollback_paused")) for labels, update in updates)
     yield _gauge("service_desired_replicas", "Tasks that should run.", desired)
     yield _gauge("service_running_replicas", "Tasks that run and should.", running)
+    waiting = ((labels, len(status.get("VolumeWaits", ()))) for labels, status, _ in rows)
+    yield _gauge("service_tasks_waiting_for_volume", "Tasks that cannot start without their data.", waiting)
     yield _gauge("service_update_in_progress", "Whether an update or rollback is in progress.", updating)
     yield _gauge("service_update_paused", "Whether an update or rollback was paused by a failure.", paused)
     yield from _scheduled_jobs(state)

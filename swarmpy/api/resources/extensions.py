@@ -15,6 +15,7 @@ from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion
+from swarmpy.plan.volumes.affinity import affinity_of
 
 
 class _AddPoolsBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -86,6 +87,7 @@ class ExtensionsApi:
             "services": len(state.services),
             "tasks": len(state.tasks),
             "tasks_running": sum(task.status.state == TaskState.RUNNING for task in state.tasks),
+            "volume_affinity": affinity_of(state, None),
         }
         return render.json_response(result)
 

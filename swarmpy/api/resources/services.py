@@ -9,6 +9,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
+from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 
@@ -70,11 +71,10 @@ class ServicesApi:
             auth=body.registry_auth(request),
             fallback_name=name_generator.generate(self._context.entropy),
         )
-        async with explain_local_networks(self._context):
-            result = await self._context.submit(command)
-        payload: render.Json = {"ID": result.id}
-        if result.warnings:
-            payload["Warnings"] = list(result.warnings)
+        result_id, warnings = await self._submit_spec(command)
+        payload: render.Json = {"ID": result_id}
+        if warnings:
+            payload["Warnings"] = warnings
         return render.json_response(payload, 201)
 
     async def update(self, request: web.Request) -> web.Response:
@@ -97,9 +97,15 @@ class ServicesApi:
             auth_from=auth_from,
             rollback="previous" if rollback == "previous" else "",
         )
+        _, warnings = await self._submit_spec(command)
+        return render.json_response({"Warnings": warnings or None})
+
+    async def _submit_spec(self, command: CreateService | UpdateService) -> tuple[str, tuple[str, ...]]:
+        """Return the service's ID and the warnings. Volumes are looked for before a task can create them."""
+        missing = await external_volume_warnings(self._context.control(), command.spec)
         async with explain_local_networks(self._context):
             result = await self._context.submit(command)
-        return render.json_response({"Warnings": list(result.warnings) or None})
+        return result.id, (*result.warnings, *missing)
 
     async def restart(self, request: web.Request) -> web.Response:
         """POST /swarmpy/v1/services/{id}/restart."""

@@ -17,13 +17,15 @@ from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
 from swarmpy.api.volumes import catalog
-from swarmpy.api.volumes.operations import Emit, VolumeOperations
-from swarmpy.model.commands import ForgetVolume
+from swarmpy.api.volumes.moves import Emit, VolumeMoves
+from swarmpy.api.volumes.operations import VolumeOperations
+from swarmpy.model.commands import CancelMove, ForgetVolume
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.objects import Node, Volume
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
+from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.snapshot import ClusterState
 
 TAR, EVENTS = "application/x-tar", "application/x-ndjson"
@@ -76,6 +78,8 @@ class VolumesApi:
             ("GET", "/swarmpy/v1/volumes", self.list_volumes),
             ("DELETE", "/swarmpy/v1/volumes/{id}", self.remove),
             ("POST", "/swarmpy/v1/volumes/{id}/move", self.move),
+            ("DELETE", "/swarmpy/v1/volumes/{id}/move", self.cancel_move),
+            ("POST", "/swarmpy/v1/volumes/{id}/use", self.use),
             ("POST", "/swarmpy/v1/volumes/{id}/export", self.export),
             ("POST", "/swarmpy/v1/volumes/{id}/import", self.import_),
             ("POST", "/swarmpy/v1/nodes/{id}/move-volumes", self.move_all),
@@ -95,7 +99,7 @@ class VolumesApi:
         )
 
     async def remove(self, request: web.Request) -> web.Response:
-        """Remove a volume. ?force=1 also removes a service's data, or forgets a volume on a lost node."""
+        """Remove a volume. ?force=1 also removes the only copy of data, or forgets one on a lost node."""
         name, reference = request.match_info["id"], request.query.get("node", "")
         with plain_errors():
             state, force = await self._context.control().read_state(), strict_flag(request, "force")
@@ -115,11 +119,30 @@ class VolumesApi:
             raise HttpError(400, "missing parameter to: specify the target node")
         async with output.reporting():
             target = lookup.node(await self._context.control().read_state(), request.query["to"])
-            source, operations = await self._locate(request), self._operations(output.emit)
+            source, operations = await self._locate(request), self._moves(output.emit)
             name = request.match_info["id"]
             await audit(request, "volume move started", volume=name, node=source.hostname, to=target.hostname)
             await operations.move(name, source, target, overwrite=overwrite)
         return output.response
+
+    async def cancel_move(self, request: web.Request) -> web.Response:
+        """Cancel the requested move of a volume, on any node or the one in ?node=."""
+        name, reference = request.match_info["id"], request.query.get("node", "")
+        with plain_errors():
+            node_id = (await self._locate(request)).id if reference else ""
+            await self._context.submit(CancelMove(name=name, node_id=node_id))
+            await audit(request, "volume move cancelled", volume=name)
+        return web.Response()
+
+    async def use(self, request: web.Request) -> web.Response:
+        """Make the copy on the node ?node= the one that tasks use."""
+        if not request.query.get("node"):
+            raise HttpError(400, "missing parameter node: specify the node that has the copy")
+        with plain_errors():
+            name, node = request.match_info["id"], await self._locate(request)
+            await self._operations().use(name, node)
+            await audit(request, "volume copy chosen", volume=name, node=node.hostname)
+        return web.Response()
 
     async def move_all(self, request: web.Request) -> web.StreamResponse:
         """Move the volumes of a node's replicated services to other nodes, and stream the progress."""
@@ -127,7 +150,7 @@ class VolumesApi:
         async with output.reporting():
             node = lookup.node(await self._context.control().read_state(), request.match_info["id"])
             await audit(request, "volume moves started", node=node.hostname)
-            await self._operations(output.emit).move_all(node)
+            await self._moves(output.emit).move_all(node)
         return output.response
 
     async def export(self, request: web.Request) -> web.StreamResponse:
@@ -172,6 +195,9 @@ class VolumesApi:
         control, name = self._context.control(), request.match_info["id"]
         state, reference = await control.read_state(), request.query.get("node", "")
         return await catalog.locate(control, state, name, reference, skip_moved=skip_moved)
+
+    def _moves(self, emit: Emit) -> VolumeMoves:
+        return VolumeMoves(self._context.control(), self._context.new_id, emit)
 
     def _operations(self, emit: Emit | None = None) -> VolumeOperations:
         return VolumeOperations(self._context.control(), self._context.new_id, emit or _discard)
@@ -223,6 +249,20 @@ def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
         "size": volume.size,
         "status": _status(copy, record),
         "moved_to": node_name(state, record.moved_to) if record is not None and record.moved_to else "",
+        "move": _render_move(state, record),
         "services": sorted(services),
         "containers": sorted(item.name for item in volume.containers if not item.task_id),
+    }
+
+
+def _render_move(state: ClusterState, record: Volume | None) -> render.Json | None:
+    if record is None or record.move is None or not is_moving(record):
+        return None
+    return {
+        "to": node_name(state, record.move.target),
+        "phase": record.move.phase,
+        "bytes": record.move.copied,
+        "total": record.move.total,
+        "error": record.move.error,
+        "summary": describe_move(state, record),
     }

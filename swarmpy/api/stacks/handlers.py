@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
 from typing import Any, Literal
 
 import msgspec
@@ -16,7 +18,8 @@ from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.api.stacks import nodes
 from swarmpy.api.stacks.apply import apply
-from swarmpy.model.commands import CreateNetwork
+from swarmpy.api.volumes.external import external_volume_warnings
+from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -68,6 +71,7 @@ class StacksApi:
         applied: list[stacks.Step] = []
         try:
             steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
+            steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
                     await check_name_free(self._context, step.name)
@@ -85,6 +89,12 @@ class StacksApi:
         listed = [render_step(step) for step in steps if step.action != "leave"]
         leftovers = [render_step(step) for step in steps if step.action == "leave"]
         return render.json_response({"steps": listed, "leftovers": leftovers})
+
+    async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
+        if not isinstance(step.command, CreateService | UpdateService):
+            return step
+        missing = await external_volume_warnings(self._context.control(), step.command.spec)
+        return replace(step, warnings=(*step.warnings, *missing))
 
 
 def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:

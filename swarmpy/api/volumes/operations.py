@@ -1,6 +1,6 @@
-"""Moves, exports, imports and removals of volumes.
+"""Exports, imports and removals of volumes, and the choice of the current copy.
 
-Data always goes to staging space first, and the source of a move is only read. An operation that is
+Data always goes to staging space first. An operation that is
 interrupted therefore needs no undoing: the agents drop what they staged, and the holds end.
 """
 
@@ -10,11 +10,10 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
-from typing import Any
 
 from swarmpy.api.volumes import catalog
-from swarmpy.api.volumes.lease import Lease
-from swarmpy.model.commands import ForgetVolume, RecordVolume, ReleaseVolume
+from swarmpy.api.volumes.moves import Emit
+from swarmpy.model.commands import ForgetVolume, RecordVolume
 from swarmpy.model.compression import Decompressor
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from swarmpy.model.lifecycle import TaskState
@@ -22,24 +21,22 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan import features
 from swarmpy.plan.nodes.status import is_active, is_reachable
-from swarmpy.plan.volumes import check_move, drain_moves, services_needing, volumes_moving_with
-from swarmpy.plan.volumes.copies import occupied_message
-from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.plan.volumes.copies import is_superseded, occupied_message
+from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
+from swarmpy.plan.volumes.moves import services_needing
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.volume_copy import Progress, expect, open_copy, open_import, read_archive
+from swarmpy.streams.volume_copy import Progress, expect, find_volumes, open_import, read_archive
+from swarmpy.streams.volume_lease import Lease
+from swarmpy.streams.volume_move import running_slots
 
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between events with a byte count."""
-START_TIMEOUT = 60.0
-"""Seconds that a move waits for the tasks to run on the target before it ends with a warning."""
 WITHHELD_BYTES = 1 << 17
 """The end of an export that is sent only on success. It covers tar's end marker and padding, so that a failed
 export cannot pass for a complete archive.
 """
 
-Emit = Callable[[dict[str, Any]], Awaitable[None]]
-"""Receives progress events, as documented for the API."""
 Write = Callable[[bytes], Awaitable[None]]
 
 
@@ -48,55 +45,6 @@ class VolumeOperations:
 
     def __init__(self, control: ControlPlane, new_id: Callable[[], str], emit: Emit) -> None:
         self._control, self._new_id, self._emit = control, new_id, emit
-
-    async def move(
-        self, name: str, source: Node, target: Node, *, overwrite: bool = False, draining: bool = False
-    ) -> None:
-        """Move a volume and all others that its tasks use. `draining` selects the advice in errors."""
-        state = await self._control.read_state()
-        check_move(state, name, source.id, target.id)
-        names = volumes_moving_with(state, name, source.id)
-        volumes = [await catalog.fetch(self._control, source, item) for item in names]
-        for volume in volumes:
-            vs.check_access(volume)
-        lease = self._lease(
-            names, [source, target], f"a move from node {source.hostname} to {target.hostname}"
-        )
-        async with AsyncExitStack() as stack:
-            # The target makes its checks before any task is stopped.
-            copies, occupied = {}, []
-            for item in volumes:
-                progress = stack.enter_context(self._reporting(item))
-                opening = open_copy(
-                    self._control.open_stream, source, target, item, overwrite=overwrite, progress=progress
-                )
-                try:
-                    copies[item.name] = await stack.enter_async_context(opening)
-                except AlreadyExists:
-                    occupied.append(item.name)
-            if occupied:
-                raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
-            for copied, copy in copies.items():
-                await self._say(f"Copying volume {copied} from {source.hostname} to {target.hostname}")
-                await copy.precopy()
-            running = await self._hold(stack, lease, names, source)
-            for copy in copies.values():
-                await copy.finish()
-            await lease.confirm()
-            for copy in copies.values():
-                await copy.commit()
-            moved = ReleaseVolume(names=names, node_id=source.id, holder=lease.holder, moved_to=target.id)
-            await self._control.submit(moved)
-        await self._wait_running(names, target, running)
-        await self._say(
-            f"Moved volume {', '.join(names)} to {target.hostname}; the old copy remains on {source.hostname}"
-        )
-
-    async def move_all(self, source: Node) -> None:
-        """Move the volumes that replicated services use off a node, one group at a time."""
-        while moves := drain_moves(state := await self._control.read_state(), source.id):
-            names, target = moves[0][0], state.nodes[moves[0][1]]
-            await self.move(names[0], source, target, draining=True)
 
     async def export(
         self, name: str, node: Node, write: Write, *, stop: bool, room: int | None = None
@@ -160,9 +108,12 @@ class VolumeOperations:
             await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
 
     async def remove(self, name: str, node: Node, *, force: bool = False) -> None:
-        """Remove a volume that no task uses, and its record. A service's current data needs `force`."""
+        """Remove a volume that no task uses, and its record. Data that exists nowhere else needs `force`."""
         state = await self._control.read_state()
         _check_removable(state, name, node, force=force)
+        if not force and not is_superseded(state, state.volume_on(name, node.id)):
+            for volume in await find_volumes(self._control.open_stream, node, name, survey=(name,)):
+                _check_no_data(state, volume, node)
         lease = self._lease((name,), [node], "its removal")
         async with lease.held(), self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
             try:
@@ -172,6 +123,22 @@ class VolumeOperations:
                     raise
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
 
+    async def use(self, name: str, node: Node) -> None:
+        """Make the node's copy the current one. The tasks that use another copy restart on it."""
+        await catalog.fetch(self._control, node, name)
+        state = await self._control.read_state()
+        if any(map(is_moving, state.volumes_named(name))):
+            raise FailedPrecondition(f"volume {name} is being moved: try again when that has finished")
+        current = (state.nodes.get(item.node_id) for item in state.volumes_named(name) if item.users)
+        others = [item for item in current if item is not None and is_reachable(item) and item.id != node.id]
+        if len(others) > 1:
+            raise FailedPrecondition(
+                f"volume {name} has separate data on several nodes, so it has no single current copy: scale "
+                "its services to one replica, and remove the other copies"
+            )
+        async with self._lease((name,), others, "a change to another copy").held():
+            await self._control.submit(RecordVolume(name=name, node_id=node.id))
+
     # ------------------------------------------------------------ steps
 
     def _lease(self, names: tuple[str, ...], nodes: list[Node], reason: str) -> Lease:
@@ -180,13 +147,12 @@ class VolumeOperations:
     async def _say(self, message: str) -> None:
         await self._emit({"message": message})
 
-    async def _hold(self, stack: AsyncExitStack, lease: Lease, names: tuple[str, ...], node: Node) -> int:
-        """Stop the volumes' tasks until `stack` closes, and return how many were running."""
-        running = _running_tasks(await self._control.read_state(), names, node)
+    async def _hold(self, stack: AsyncExitStack, lease: Lease, names: tuple[str, ...], node: Node) -> None:
+        """Stop the volumes' tasks until `stack` closes."""
+        running = running_slots(await self._control.read_state(), names, node.id)
         if running:
             await self._say(f"Stopping {', '.join(running)} on {node.hostname}")
         await stack.enter_async_context(lease.held())
-        return len(running)
 
     @contextmanager
     def _reporting(self, volume: vs.LocalVolume) -> Iterator[Progress]:
@@ -205,26 +171,6 @@ class VolumeOperations:
             yield counts.append
         finally:
             reporter.cancel()
-
-    async def _wait_running(self, names: tuple[str, ...], node: Node, count: int) -> None:
-        if not count:
-            return
-        await self._say(f"Starting the tasks on {node.hostname}")
-        with suppress(TimeoutError, Unavailable):  # the move itself is committed
-            async with asyncio.timeout(START_TIMEOUT):
-                state = await self._control.read_state()
-                while len(_running_tasks(state, names, node)) < count:
-                    state = await self._control.wait_changed(state.version)
-                return
-        await self._emit(
-            {"warning": f"the tasks are not running on {node.hostname} yet: see `swarmpy service ps`"}
-        )
-
-
-def _running_tasks(state: ClusterState, names: tuple[str, ...], node: Node) -> list[str]:
-    """Return SERVICE.SLOT for each running task that mounts one of the node's volumes."""
-    tasks = (task for name in names for task in tasks_using(state, name, node.id))
-    return sorted({task.name.rpartition(".")[0] for task in tasks if task.status.state is TaskState.RUNNING})
 
 
 async def _decompressed(archive: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -259,6 +205,21 @@ def _check_removable(state: ClusterState, name: str, node: Node, *, force: bool)
             f"volume {name} on node {node.hostname} holds the data of service {', '.join(services)}: remove "
             "the service or its mount first, or use --force to delete that data"
         )
+
+
+def _check_no_data(state: ClusterState, volume: vs.LocalVolume, node: Node) -> None:
+    """Removing a local volume with a device, such as a bound directory or a share, deletes no data."""
+    if volume.empty or (volume.driver == "local" and not volume.on_disk):
+        return
+    record, why = state.volume_on(volume.name, node.id), "may exist nowhere else"
+    if record is not None and record.moved_to:
+        why += f", because the copy on node {node_name(state, record.moved_to)} is not available"
+    elif record is not None and record.left_by and not record.users:
+        why = f"{record.left_by[0].name} left behind, and that exists nowhere else"
+    raise FailedPrecondition(
+        f"volume {volume.name} on node {node.hostname} holds data that {why}: save it with `swarmpy volume "
+        "export`, or use --force to delete it"
+    )
 
 
 def _check_can_restart(state: ClusterState, name: str, node: Node) -> None:

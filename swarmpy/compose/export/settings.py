@@ -14,7 +14,7 @@ _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
     ("DefaultAddrPool",): (["10.0.0.0/8"], "init --default-addr-pool"),
     ("SubnetSize",): (24, "init --default-addr-pool-mask-length"),
     ("DataPathPort",): (4789, "init --data-path-port"),
-    ("Spec", "Labels", _AFFINITY_LABEL): ("preferred", "swarm update --volume-affinity"),
+    ("Spec", "Labels", _AFFINITY_LABEL): ("auto", "swarm update --volume-affinity"),
     ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): (5, "swarm update --task-history-limit"),
     ("Spec", "Dispatcher", "HeartbeatPeriod"): (5 * 10**9, "swarm update --dispatcher-heartbeat"),
     ("Spec", "CAConfig", "NodeCertExpiry"): (90 * 86400 * 10**9, "swarm update --cert-expiry"),

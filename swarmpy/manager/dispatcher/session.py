@@ -13,6 +13,8 @@ from swarmpy.model.kinds import REGISTRY, Reference
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import template_view
+from swarmpy.plan.volumes.affinity import exclusive_volumes
+from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
 from swarmpy.state.snapshot import ClusterState
 
@@ -50,6 +52,8 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         generic=task.generic,
         job=bool(task.job),
         node_networks=tuple(node_local),
+        exclusive_volumes=tuple(sorted(exclusive_volumes(state, service, task))),
+        marks=start_marks(state, service, task),
     )
 
 

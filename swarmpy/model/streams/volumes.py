@@ -3,6 +3,7 @@
 | Kind | Parameters | Messages from the agent (<) and from the manager (>) |
 |---|---|---|
 | `LIST` | `ListParams` | < a `LocalVolume` as `volume`, for each; < `end` |
+| `MARK` | `MarkParams` | < `end` |
 | `REMOVE` | `VolumeParams` | < `end` |
 | `EXPORT` | `VolumeParams` | < `data`, repeatedly; < `end` with a `Checksum` |
 | `IMPORT` | `ImportParams` | < `ready`; > `data`, repeatedly; > `end` with a `Checksum`; < `staged`; |
@@ -26,6 +27,7 @@ import google_crc32c
 import msgspec
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import VolumeUser
 
 LIST, REMOVE, EXPORT, IMPORT = "volume.list", "volume.remove", "volume.export", "volume.import"
 SEND, RECEIVE = "volume.send", "volume.receive"
@@ -42,6 +44,9 @@ class Pass(StrEnum):
     """Compares all content and copies what differs, since a write through mmap may leave no new time."""
 
 
+MARK = "volume.mark"
+
+
 class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):
     """A container that mounts a volume. `task_id` is "" for a standalone container."""
 
@@ -49,6 +54,26 @@ class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     running: bool
     task_id: str = ""
+
+
+class Mark(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node stores beside a volume: at cluster time `at` (ns), the data of `users` was in this copy,
+    or had just moved to the node `moved_to`. It outlives the cluster state; see plan/volumes/survey.py.
+    """
+
+    at: int
+    node: str
+    """The ID that the node had then."""
+    users: tuple[VolumeUser, ...] = ()
+    moved_to: str = ""
+    moved_to_name: str = ""
+
+
+class MarkParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Marks the volume `name`, unless it has a later mark."""
+
+    name: str
+    mark: Mark
 
 
 class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,6 +91,9 @@ class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
     containers: tuple[VolumeContainer, ...] = ()
     size: int | None = None
     """Bytes of disk space used, or None if that was not measured."""
+    empty: bool = False
+    mark: Mark | None = None
+    """Like `empty`, this is read only for a survey."""
 
 
 def check_access(volume: LocalVolume, *, idle: bool = False) -> None:
@@ -86,6 +114,8 @@ class ListParams(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str = ""
     sizes: bool = False
+    survey: tuple[str, ...] = ()
+    """Selects these volumes instead, with their marks. A node on 0.2.0 ignores it."""
 
 
 class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):

@@ -65,7 +65,7 @@ def _admit(
             return rebalance(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():
             return _admit_network(now, state, command)
-        case c.HoldVolume() | c.ReleaseVolume() | c.RecordVolume() | c.ForgetVolume():
+        case _ if isinstance(command, c.VolumeCommand):
             return volume.admit(now, state, command)
         case c.RecordImage() | c.RecordPlatforms() | c.UntagImage() | c.PruneImages():
             return images.admit(state, command)

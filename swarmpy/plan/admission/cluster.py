@@ -106,6 +106,8 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         manager_token=command.new_manager_token or cluster.manager_token,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
+    if features.require(state, features.used_by_affinity(updated.view.labels)):
+        updated = replace(updated, feature_level=features.AUTO_AFFINITY.level)
     updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
         updated = ca_rotation.start(state, updated, command.root_rotation)

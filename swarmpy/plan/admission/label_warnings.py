@@ -11,17 +11,17 @@ from difflib import get_close_matches
 from swarmpy.model import images
 from swarmpy.model.labels import devices
 from swarmpy.model.labels.registry import LABELS, PREFIX
+from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network.draining import DRAIN_LABEL
 from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL
-from swarmpy.plan.volumes import affinity
 from swarmpy.state.snapshot import ClusterState
 
 KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},
-    **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, affinity.LABEL), "service"),
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
+    **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
 }
 """Whether each label of a spec belongs on the service or on its container."""
 MAX_WARNINGS = 10

@@ -14,6 +14,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
 from swarmpy.model.labels import devices
 from swarmpy.model.labels import registry as service_labels
+from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.limits import MAX_PORTS, MAX_REPLICAS
 from swarmpy.model.network import addressing
 from swarmpy.model.specs import (
@@ -37,7 +38,6 @@ from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.volumes import affinity
 
 MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
@@ -78,9 +78,9 @@ def check(spec: ServiceSpec) -> None:
     _check_duration_labels(spec.labels)
     _check_feature_labels(spec)
     _check_api_socket(spec)
-    if affinity.LABEL in spec.task_template.container.labels:
+    if AFFINITY_LABEL in spec.task_template.container.labels:
         raise InvalidArgument(
-            f"{affinity.LABEL} is a service label: set it with --volume-affinity, or in a stack file under "
+            f"{AFFINITY_LABEL} is a service label: set it with --volume-affinity, or in a stack file under "
             "deploy.labels instead of labels"
         )
     for config, kind in ((spec.update_config, "update"), (spec.rollback_config, "rollback")):

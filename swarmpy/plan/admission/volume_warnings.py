@@ -5,17 +5,19 @@ Driver options can contain passwords, so no warning shows their values.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain, count, islice
 
+from swarmpy.model.labels.volumes import AUTO, LABEL, NONE, PREFERRED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
-from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes import affinity, anonymous
 from swarmpy.plan.volumes.copies import start_elsewhere
+from swarmpy.plan.volumes.homes import allows, find_home
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -25,19 +27,25 @@ from swarmpy.plan.volumes.mounts import (
     user_of,
     volume_mounts,
 )
+from swarmpy.plan.volumes.notes import obstacle_to_moving
+from swarmpy.plan.volumes.sharing import is_same_program
+from swarmpy.plan.volumes.waits import MAX_LISTED, for_reunion, listed, located
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
-MAX_LISTED = 5
-"""Nodes or services named in one warning, and slots warned about."""
 MAX_SLOTS = 100
 """Slots whose volumes are checked."""
 
 
 def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
     """Return the warnings about a service's named volumes."""
-    if not _requested(new):
+    if not any(service and service.view.task_template.container.mounts for service in (old, new)):
         return []
     return [
+        *_anonymous(state, old, new),
+        *_renamed(state, old, new),
+        *_no_longer_single(state, old, new),
+        *_twins(state, old, new),
         *_unpinned(state, old, new),
         *islice(_parted_from_data(state, new), MAX_LISTED),
         *_shared_in_update(state, old, new),
@@ -64,21 +72,21 @@ def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterato
     names, mode = _local_names(new), mode_of(new)
     if not names or _local_names(old) or not mode.rolling or mode.replicas(new) != 1:
         return
-    if affinity.LABEL in new.view.labels or affinity.affinity_of(state, new) != affinity.PREFERRED:
+    if LABEL in new.view.labels or affinity.affinity_of(state, new) != PREFERRED:
         return
     expressions = new.view.task_template.placement.constraints
     if not expressions or sum(constraints.node_matches(expressions, node) for node in state.nodes) > 1:
         yield (
             f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
-            "elsewhere, on an empty volume or an older copy; to make it wait, use --volume-affinity required "
-            f"(label {affinity.LABEL})"
+            "elsewhere, on an empty volume or an older copy; to make it wait, use --volume-affinity auto "
+            f"(label {LABEL})"
         )
 
 
 def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
     """Warn about the slots that get a new task which the node with their data cannot take."""
     mode, strength = mode_of(new), affinity.affinity_of(state, new)
-    if mode.per_node or strength == affinity.NONE:
+    if mode.per_node or strength == NONE:
         return
     wanted = (mode.replicas(new) or 0) if mode.rolling else 1
     own = state.tasks_of(new.id) if mode.rolling and wanted else []
@@ -87,14 +95,27 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
     added = islice((slot for slot in count(1) if slot not in live), max(0, wanted - len(live)))
     for slot in islice(chain(sorted(replaced), added), MAX_SLOTS):
         task = _sample(state, new, slot)
-        home = affinity.find_home(state, task)
+        home = find_home(state, task, new)
+        pinned = affinity.is_pinned(state, new, task)
+        if home is not None and home.elsewhere and pinned:
+            where, other = (
+                located(state, (item.name for item in home.volumes), home.node_id),
+                home.elsewhere[0],
+            )
+            wait = for_reunion(state, where, home.node_id, other.name, other.node_id)
+            yield f"{user_of(task).name} will be {wait.reason}"
         if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):
             continue
         names = sorted(volume.name for volume in home.volumes)
+        planned = state.with_changes([Put(new)])
+        node = state.nodes.get(home.node_id)
+        if node is not None and obstacle_to_moving(planned, names[0], node) == "":
+            yield f"volume {listed(names)} moves with {user_of(task).name}: node {node.hostname} {obstacle}"
+            continue
         beside_old = obstacle == NO_ROOM and slot in live and new.view.update.order == "start-first"
         outcome = (
             "waits until it can run there"
-            if strength == affinity.REQUIRED or beside_old
+            if pinned or beside_old
             else start_elsewhere(state, user_of(task), names, home.node_id)
         )
         yield (
@@ -112,12 +133,87 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
     writable = (mount for mount in volume_mounts(spec_parts(new.spec)[0]) if not mount.read_only)
     names = sorted({mount.source for mount in writable if is_local(requested_volume(mount))})
     unchanged = old is not None and _overlaps(old) and old.spec_version == new.spec_version
-    same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != affinity.NONE
-    if names and same_node and _overlaps(new) and not unchanged:
+    same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != NONE
+    if not _overlaps(new) or unchanged:
+        return
+    if exclusive := affinity.exclusive_volumes(
+        state, new, _sample(state, new, "any" if mode_of(new).per_node else 1)
+    ):
+        yield (
+            f"the old task stops before the new one starts, despite start-first, because only one may write "
+            f"to volume {listed(exclusive)}: if the application can share its files, set --volume-affinity "
+            "preferred"
+        )
+    elif names and same_node:
         yield (
             f"with start-first, the old and the new task use volume {', '.join(names)} at the same time: use "
             "stop-first unless the application can share its files"
         )
+
+
+def _replaced_tasks(state: ClusterState, new: Service) -> list[Task]:
+    live = (task for task in state.tasks_of(new.id) if task.desired <= TaskState.RUNNING and task.node_id)
+    return [task for task in live if is_dirty(new, task, state.nodes.get(task.node_id))]
+
+
+def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Say once that anonymous volumes are kept, or before each update that they are not."""
+    if new.view.is_job or affinity.affinity_of(state, new) == NONE:
+        return
+    mounts = (mount for task in _replaced_tasks(state, new) for mount in task.view.container.mounts)
+    if lost := {mount.target for mount in mounts if anonymous.holds_data(mount)}:
+        yield (
+            f"the data in the anonymous volume at {listed(lost)} is lost when its task is replaced: to keep "
+            "data across updates, name the volume or use --volume-affinity auto"
+        )
+    before = {mount.target for mount in old.view.task_template.container.mounts} if old else set()
+    added = {
+        item.target for item in filter(anonymous.holds_data, new.view.task_template.container.mounts)
+    } - before
+    if added and affinity.affinity_of(state, new) == AUTO:
+        yield (
+            f"each replica keeps its anonymous volume at {listed(added)}, and waits for the node that has "
+            "it: if that is scratch space, use a tmpfs or set --volume-affinity none"
+        )
+
+
+def _renamed(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn where a path gets a new, empty volume in place of one with data."""
+    if old is None or not affinity.protects_data(state, new):
+        return
+    before, after = (_sample(state, service, 1) for service in (old, new))
+    sources = {mount.target: mount.source for mount in volume_mounts(before.template)}
+    kept, gone = task_volumes(state, after, "", new), task_volumes(state, before, "")
+    unused = sorted(name for name in gone.keys() - kept.keys() if state.volumes_named(name))
+    fresh = sorted(name for name in kept.keys() - gone.keys() if not state.volumes_named(name))
+    changed = (
+        item for item in volume_mounts(after.template) if sources.get(item.target, item.source) != item.source
+    )
+    if unused and fresh and any(changed):
+        yield (
+            f"volume {listed(fresh)} takes the place of {listed(unused)}, whose data is kept but not copied: "
+            "use 'swarmpy volume export' and 'import' to take it over"
+        )
+
+
+def _no_longer_single(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    if old is None or affinity.has_one_replica(new) or not affinity.protects_data(state, new):
+        return
+    before, after = (affinity.exclusive_volumes(state, item, _sample(state, new, 1)) for item in (old, new))
+    if names := [name for name in before - after if state.volumes_named(name)]:
+        yield (
+            f"volume {listed(names)} is not replicated: replicas on other nodes get an empty one, and those "
+            "on its node share the files; a database needs one replica, or a volume name with {{.Task.Slot}}"
+        )
+
+
+def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    task = _sample(state, new, 1)
+    for name in sorted(affinity.exclusive_volumes(state, new, task)) if old is None else ():
+        for other, _ in affinity.sharers(state.services).get(name, ()):
+            running = (item for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING)
+            if any(is_same_program(task, item) and allows(state, task, item.node_id) for item in running):
+                yield f"it does not start while service {other.name} runs the same program on volume {name}"
 
 
 def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:
@@ -138,7 +234,7 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
     for (name, difference), node_ids in sorted(on_nodes.items()):
         yield (
             f"volume {name} already exists with {difference} on node "
-            f"{_listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
+            f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
             "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
         )
     for volume in _requested(old) if not on_nodes else ():
@@ -161,7 +257,7 @@ def _conflicts_with_services(state: ClusterState, new: Service) -> Iterator[str]
                 found.setdefault((name, difference), set()).add(other.name)
     for (name, difference), services in sorted(found.items()):
         yield (
-            f"service {_listed(services)} mounts volume {name} with {difference}, and on each node the first "
+            f"service {listed(services)} mounts volume {name} with {difference}, and on each node the first "
             "task decides what the volume is: use the same definition, or another name"
         )
 
@@ -193,9 +289,3 @@ def _conflicts_on_nodes(
 
 def _sample(state: ClusterState, service: Service, slot: int | str) -> Task:
     return new_task(state.at, state, service, slot, origin="volume")
-
-
-def _listed(names: Iterable[str]) -> str:
-    ordered = sorted(names)
-    rest = len(ordered) - MAX_LISTED
-    return ", ".join(ordered[:MAX_LISTED]) + (f" and {rest} more" if rest > 0 else "")

@@ -5,18 +5,24 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.commands import (
+    CancelMove,
     ForgetVolume,
     HoldVolume,
+    MoveVolume,
     RecordVolume,
     ReleaseVolume,
+    ReportMove,
+    ReportSurvey,
     Result,
     VolumeCommand,
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.admission import volume_moves
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes import survey
 from swarmpy.plan.volumes.holds import end_hold
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
@@ -38,6 +44,10 @@ def admit(now: int, state: ClusterState, command: VolumeCommand) -> tuple[list[C
             changes = _record(state, command)
         case ForgetVolume():
             changes = _forget(now, state, command)
+        case MoveVolume() | CancelMove() | ReportMove():
+            return volume_moves.admit(now, state, command)
+        case ReportSurvey():
+            return survey.admit(state, command), Result()
     return changes, Result(id=command.node_id)
 
 
@@ -94,16 +104,19 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
                 f"volume {name} cannot move without {', '.join(missing)}, which the same tasks use: run the "
                 "command again"
             )
+        if command.move and (old.move is None or old.move.id != command.move):
+            raise FailedPrecondition(f"the move of volume {name} was cancelled")
         check_move(state, name, source, target)
         new = state.volume_on(name, target) or new_volume(state, name, target)
         _check_not_held(now, new, command.holder)
         new = replace(
             new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
-            hold=None, provisional=False, resumed=False,
+            hold=None, provisional=False, resumed=False, found=False, move=None,
         )  # fmt: skip
         stale = replace(
-            old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False
-        )
+            old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False,
+            found=False, move=None,
+        )  # fmt: skip
         cause = f"volume {name} moved to node {new.node_name}"
         changes += [Put(new, cause), Put(stale, cause)]
     return changes
@@ -124,10 +137,13 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         if other.id == volume.id:
             continue
         taken = [user for user in _idle_users(state, other) if users.setdefault(user.service, user) is user]
-        if taken or other.unclaimed:
+        if taken or other.unclaimed or other.found or other.restored_from:
             rest = tuple(user for user in other.users if user not in taken)
             left_by = tuple(sorted({*other.left_by, *taken}))
-            changes.append(Put(replace(other, users=rest, left_by=left_by, unclaimed=False), cause))
+            former = replace(
+                other, users=rest, left_by=left_by, unclaimed=False, found=False, restored_from=0
+            )
+            changes.append(Put(former, cause))
     claimed = tuple(sorted({*volume.users, *users.values()}))
     imported = replace(
         volume,
@@ -137,6 +153,8 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         unclaimed=not claimed,
         provisional=False,
         resumed=False,
+        found=False,
+        restored_from=0,
     )
     return [Put(imported, cause), *changes]
 
@@ -159,4 +177,11 @@ def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change
     if volume is None:
         return []
     _check_not_held(now, volume, command.holder)
-    return [Delete("volume", volume.id, "volume rm")]
+    # Its earlier copies are now superseded by what superseded it, or else they are the last of that data.
+    left_by = volume.left_by if volume.moved_to else (*volume.users, *volume.left_by)
+    earlier = [
+        replace(item, moved_to=volume.moved_to or item.moved_to, left_by=tuple(sorted(left_by)))
+        for item in state.volumes_named(volume.name)
+        if item.moved_to == volume.node_id
+    ]
+    return [Delete("volume", volume.id, "volume rm"), *(Put(item, "volume rm") for item in earlier)]

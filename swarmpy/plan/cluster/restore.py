@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from swarmpy.model.commands import JoinNode, SetRole
-from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
+from swarmpy.plan import features
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
-from swarmpy.state.changes import Put
+from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.volumes.mounts import volume_mounts
+from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 DEFAULT_GRACE = 3600 * SECOND
@@ -46,6 +50,7 @@ def restore(
         Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
+        *_unconfirmed_volumes(now, state),
     ]
     state = state.with_changes(changes, index, now)
     former = state.nodes.get(manager.id)
@@ -88,6 +93,24 @@ def _as_worker(now: int, node: Node, grace: int) -> Node:
         status=status,
         description=replace(node.description, unconfirmed=True),
     )
+
+
+def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
+    """Make the volumes wait for a survey, and with them the tasks that have yet to start on one."""
+    if not features.is_in_use(state, features.VOLUME_SURVEYS):
+        return
+    # A move marks its volumes before its Raft entry, which the backup may have missed.
+    at = min([state.at, *(item.move.since - 1 for item in state.moving_volumes() if item.move)])
+    for volume in state.volumes:
+        restored = replace(volume, hold=None, move=None, restored_from=volume.restored_from or at)
+        yield Delete("volume", volume.id) if volume.provisional else Put(restored)
+    for task in state.tasks:
+        if (
+            volume_mounts(task.template)
+            and task.status.state < TaskState.RUNNING
+            and task.desired <= TaskState.RUNNING
+        ):
+            yield Put(retire(task, now) if task.node_id else replace(task, volumes_surveyed=False))
 
 
 def _catch_up(now: int, ring: KeyRing) -> KeyRing:

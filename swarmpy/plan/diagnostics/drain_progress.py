@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState, holds_resources
@@ -11,7 +12,12 @@ from swarmpy.plan.diagnostics.failures import describe_cause, is_failure
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots
+from swarmpy.plan.volumes.mounts import is_moving, moving_volume
+from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.snapshot import ClusterState
+
+MAX_MOVE_RETRIES = 2
+"""Retries of a volume move that a client waits for. The leader goes on trying."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +33,15 @@ class Departure:
     detail: str
     waits: tuple[str, ...] = ()
     """What keeps a replacement that has a node from running."""
+    error: str = ""
+    """Why a volume has repeatedly failed to move."""
 
 
 def departures(state: ClusterState, node: Node) -> list[Departure]:
-    """Return the slots that are leaving the node, and those that left and are not running elsewhere yet."""
+    """Return the slots that are leaving the node, and those that left and are not running elsewhere yet.
+
+    The node's volumes that are being moved follow them.
+    """
     leaving = [
         task for task in state.tasks_on(node.id)
         if task.desired > TaskState.RUNNING or is_evicted(task) or not is_usable(node)
@@ -50,7 +61,15 @@ def departures(state: ClusterState, node: Node) -> list[Departure]:
         was_moved = task.status.state == TaskState.SHUTDOWN or is_evicted(task)
         if not departure.left or (was_moved and departure.replacement not in ("", "running")):
             found[departure.name] = departure
-    return [found[name] for name in sorted(found)]
+    return [*(found[name] for name in sorted(found)), *_volume_departures(state, node)]
+
+
+def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
+    for volume in filter(is_moving, state.volumes_on(node.id)):
+        assert volume.move is not None
+        is_stuck = volume.move.phase == "failed" and len(volume.move.failed_on) >= MAX_MOVE_RETRIES
+        error = volume.move.error if is_stuck else ""
+        yield Departure(f"volume {volume.name}", False, "", describe_move(state, volume), error=error)
 
 
 def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: Task | None) -> Departure:
@@ -58,10 +77,14 @@ def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: 
     name = f"{task.service_name}.{task.slot}" if isinstance(task.slot_key, int) else task.service_name
     detail = "stopped" if left else "stopping" if task.desired > TaskState.RUNNING else "running"
     if slot is None or replacement is None:
-        return Departure(name, left, "", "waiting for its turn" if detail == "running" else detail)
+        waiting = (
+            "running while its volume is copied" if moving_volume(state, task) else "waiting for its turn"
+        )
+        return Departure(name, left, "", waiting if detail == "running" else detail)
     status, target = replacement.status, state.nodes.get(replacement.node_id)
     if target is None:
-        detail += f"; its replacement has nowhere to go: {status.err or 'not scheduled yet'}"
+        problem = f"has nowhere to go: {status.err or 'not scheduled yet'}"
+        detail += f"; its replacement {'waits for its volume' if moving_volume(state, task) else problem}"
         return Departure(name, left, status.state.api_name, detail)
     detail += f"; its replacement is {status.state.api_name} on node {target.hostname}"
     waits = task_report(state, slot, replacement).waits

@@ -41,7 +41,8 @@ from swarmpy.plan.scheduler.explain import (
 )
 from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
-from swarmpy.plan.volumes.notes import left_behind
+from swarmpy.plan.volumes.mounts import moving_volume
+from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.snapshot import ClusterState
 
 FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
@@ -299,7 +300,7 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
     service = cluster_state.services.get(task.service_id)
     if service is not None and moves.is_displaced(cluster_state, task):
         if (replacement := slot.live[-1]).id == task.id:
-            return [f"will be moved in its turn: {broken}"], 0
+            return [f"will be moved {_when_moved(cluster_state, task)}: {broken}"], 0
         return [f"will stop once its replacement runs: {broken}"], moves.deadline(service, replacement)
     if stop_first.LABEL in task.labels and state < TaskState.RUNNING:
         waits.append(
@@ -310,18 +311,23 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
     if state < TaskState.ASSIGNED:
         waits.append(f"waiting for a node: {task.status.err or 'not scheduled yet'}")
     if task.desired == TaskState.READY:
-        until, _ = start_time(cluster_state, slot, task)
+        start_at, reason = start_time(cluster_state, slot, task)
+        until = start_at or 0
         stopping = stopping_tasks(cluster_state, slot, task)
         if task.not_before > cluster_state.at:
             waits.append("waiting for the restart delay")
         if stopping:
             names = ", ".join(item.name for item in stopping)
-            waits.append(
-                f"waiting for {names} to stop (at most {stop_timeout(cluster_state, stopping) / SECOND:g} s)"
-            )
+            limit = f"at most {stop_timeout(cluster_state, stopping) / SECOND:g} s"
+            waits.append(f"waiting for {names} to stop ({reason if start_at is None else limit})")
     hostname = node.hostname if node else task.node_id
     waits += _agent_waits(task, hostname, service.view.labels if service else {})
     return waits, until
+
+
+def _when_moved(state: ClusterState, task: Task) -> str:
+    volume = moving_volume(state, task)
+    return f"with volume {volume.name}, {describe_move(state, volume)}" if volume else "in its turn"
 
 
 def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[str]:

@@ -2,8 +2,8 @@
 parallelism.
 
 The limit applies per service, however many nodes are drained, and is shared with a rolling update. Every wait
-is bounded, so a drain always ends. Deadlines are checked once a second, which makes the wake-up time
-independent of what later steps of the same plan do to the new tasks.
+is bounded, except that a task whose volume is being moved is left to that move. Deadlines are checked once a
+second, which makes the wake-up time independent of what later steps of the same plan do to the new tasks.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, new_task, retire
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -54,7 +55,7 @@ def start_moves(now: int, state: ClusterState, service: Service, slot_index: Slo
     waits = _Waits(now, state, service, slot_index)
     if not leaving and all(waits.timed_out(slot.live[-1]) for slot in waits.moving):
         return EMPTY_PLAN
-    queued = [slot for slot in leaving if len(slot.live) == 1]
+    queued = [slot for slot in leaving if len(slot.live) == 1 and not moving_volume(state, slot.live[0])]
     config, paced = service.view.update, moves.move_timeout(service.view.labels) > 0
     if queued and paced and config.parallelism:
         limit = min(limit, max(0, config.parallelism - sum(map(waits.is_busy, slot_index.slots.values()))))

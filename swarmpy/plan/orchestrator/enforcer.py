@@ -33,7 +33,7 @@ def enforce_constraints(_now: int, state: ClusterState, service: Service, slot: 
             continue
         # A task with different constraints has an older spec and is left to the rolling update.
         if task.view.placement.constraints == expressions and not constraints.node_matches(expressions, node):
-            changes.append(_evict(task, f"node {node.hostname} no longer meets the constraints"))
+            changes.append(evict(task, f"node {node.hostname} no longer meets the constraints"))
     return Plan(tuple(changes)) if changes else EMPTY_PLAN
 
 
@@ -57,7 +57,7 @@ def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
         if reserved.nano_cpus <= cpus and reserved.memory_bytes <= memory:
             cpus, memory = cpus - reserved.nano_cpus, memory - reserved.memory_bytes
         elif _is_evictable(task):
-            changes.append(_evict(task, f"node {node.hostname} no longer has the reserved resources"))
+            changes.append(evict(task, f"node {node.hostname} no longer has the reserved resources"))
     return Plan(tuple(changes))
 
 
@@ -80,6 +80,7 @@ def _is_evictable(task: Task) -> bool:
     return task.desired <= TaskState.RUNNING and holds_resources(task.status.state) and not is_evicted(task)
 
 
-def _evict(task: Task, reason: str) -> Put:
+def evict(task: Task, reason: str) -> Put:
+    """Return the change that marks the task for eviction."""
     status = replace(task.status, message=MESSAGE_ENFORCED, err=ERR_EVICTED)
     return Put(replace(task, status=status), f"task {task.name} evicted: {reason}")

@@ -16,6 +16,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -33,6 +34,8 @@ def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: 
         if any(ADOPTED_LABEL in old.labels for old in stopping_tasks(state, slot, task)):
             continue  # after a restore, the wait is `handover`'s and has no timeout
         start_at, reason = start_time(state, slot, task)
+        if start_at is None:
+            continue
         if now >= start_at:
             started = msgspec.structs.replace(task, desired=TaskState.RUNNING)
             changes.append(Put(started, f"task {task.name} may start: {reason}"))
@@ -41,12 +44,14 @@ def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: 
     return Plan(tuple(changes), earliest(wake_times))
 
 
-def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int, str]:
-    """Return the time at which the task may start if nothing else changes, and the reason."""
+def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int | None, str]:
+    """Return the time at which the task may start if nothing else changes, or None, and the reason."""
     stopping = stopping_tasks(state, slot, task)
     if not stopping:
         reason = "the restart delay elapsed" if task.not_before else "the old task stopped"
         return task.not_before, reason
+    if exclusive_volumes(state, state.services.get(task.service_id), task):
+        return None, "only one task may write to its volume"
     start_at = max(task.not_before, task.created_at) + stop_timeout(state, stopping)
     return start_at, "timed out waiting for the old task to stop"
 

@@ -14,11 +14,14 @@ from operator import attrgetter
 import msgspec
 
 from swarmpy.model import ids
+from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, template_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes import anonymous
+from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.state.snapshot import ClusterState
 
 MESSAGE_CREATED = "created"
@@ -131,6 +134,8 @@ def new_task(
     )
     template, endpoint = spec_parts(service.spec)
     job = service.view.mode.api_name if service.view.is_job else ""
+    if '"Mounts"' in template and not job and affinity_of(state, service) == AUTO:
+        template = anonymous.with_names(template, service.name)
     task_id, count = "", 0
     while not task_id or task_id in state.tasks:
         task_id = ids.derive_id(service.id, slot_key, state.version, now, origin, count)
@@ -226,5 +231,5 @@ def _compare_templates(old: str, new: str) -> tuple[bool, bool]:
     """
     if old == new:
         return True, True
-    before, after = template_view(old), template_view(new)
+    before, after = (anonymous.without_names(template_view(text)) for text in (old, new))
     return before == after, msgspec.structs.replace(before, placement=after.placement) == after

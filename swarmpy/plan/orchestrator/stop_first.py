@@ -16,7 +16,8 @@ from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.pending import pending_reason
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes.affinity import home_node_id
+from swarmpy.plan.volumes.affinity import contested_volumes
+from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -58,6 +59,21 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
         changes += [Put(retire(old, now), reason) for old in older]
         changes += [Delete("task", blocked.id, reason), Put(replace(task, labels={LABEL: obstacle}), reason)]
     return Plan(tuple(changes), wake_at)
+
+
+def end_overlaps(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
+    """Stop the older task of each slot whose tasks would write to a single-writer volume at once, whatever
+    has put them there. The newer one waits for it to exit.
+    """
+    changes: list[Change] = []
+    for slot_key in sorted(slot_index.changing):
+        *older, newest = slot_index.slots[slot_key].live
+        changes += [
+            Put(retire(old, now), f"only one task may write to volume {min(names)}")
+            for old in older
+            if (names := contested_volumes(state, service, old, newest))
+        ]
+    return Plan(tuple(changes))
 
 
 def _own_obstacle(

@@ -31,6 +31,7 @@ from swarmpy.plan.pipeline.work_queue import Timers, WorkQueue
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
+from swarmpy.plan.volumes.mounts import is_moving
 from swarmpy.plan.volumes.records import is_unrecorded
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -180,11 +181,19 @@ class PlannerCache:
         if networks_changed:  # recheck which tasks are fully allocated
             self.node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
         self.node_set.pending.with_volumes.sync(old, state)
+        self._sync_moves(old, state)
         yield from self._sync_nodes(state, nodes)
         if old.cluster is not state.cluster:
             self._mark_nodes_dirty(state.nodes.rows)
             for service_id, cached in self.services.items():
                 self._mark_all_dirty(service_id, cached)
+
+    def _sync_moves(self, old: ClusterState, state: ClusterState) -> None:
+        """Mark dirty the services on a node where a volume's move has ended, because a drain waits for it."""
+        for volume in old.moving_volumes() if old.volumes is not state.volumes else ():
+            if not is_moving(state.volumes.get(volume.id)):
+                for task in state.tasks_on(volume.node_id):
+                    self._mark_dirty(task.service_id, self.services[task.service_id], (task.slot_key,))
 
     def _sync_networks(self, old: ClusterState, state: ClusterState) -> bool:
         """Apply network changes, and return whether the pending tasks must be reindexed."""

@@ -37,7 +37,7 @@ from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volumes import holds, records
+from swarmpy.plan.volumes import holds, records, relocation
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
@@ -200,6 +200,11 @@ def _stop_first(now: int, state: ClusterState, cached: ServiceCache, _limit: int
     )
 
 
+def _end_overlaps(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    service = cached.service
+    return stop_first.end_overlaps(now, state, service, cached.slot_index) if service else EMPTY_PLAN
+
+
 def _has_unplaced_update(cached: ServiceCache) -> bool:
     return bool(stop_first.unplaced_slots(cached.service, cached.slot_index))
 
@@ -228,6 +233,7 @@ STEPS = (
     Step(unrecorded=records.record),
     Step(cluster=records.drop_lost),
     Step(cluster=release.plan),
+    Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
     Step(service=_advance_runs, applies_to=_is_scheduled),
@@ -247,6 +253,7 @@ STEPS = (
     Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # the update may have ended an attempt
     Step(service=_hand_over, applies_to=_has_kept_tasks, volatile=_has_kept_tasks),
+    Step(service=_end_overlaps, applies_to=_is_changing),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),

@@ -32,8 +32,9 @@ from swarmpy.plan.scheduler.pending import (
 )
 from swarmpy.plan.scheduler.queue import K, PriorityQueue
 from swarmpy.plan.scheduler.ranking import NodeRanker
-from swarmpy.plan.scheduler.volumes import VolumePlacement, Wait
+from swarmpy.plan.scheduler.volumes import Choice, VolumePlacement
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
+from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -137,7 +138,10 @@ class SchedulingPass:
         task = pending.with_volumes.tasks[task_id]
         required = placement_requirements(pending.networks, task.template, task.endpoint, task.job)
         decision = self._volumes.decide(task, required)
-        pending.with_volumes.watch(task_id, self._volumes.dependencies(task))
+        pending.with_volumes.watch(task_id, self._volumes.dependencies(task, decision))
+        cause = "which has its volumes"
+        if isinstance(decision, Choice):
+            decision, cause = self._choose(task, decision), "which suits its volumes"
         if task.node_id:
             pending.preassigned_queues.requeue(task_id)
         else:
@@ -152,7 +156,18 @@ class SchedulingPass:
             return []
         placed = self._assign(task, decision, required, MESSAGE_ASSIGNED)
         self._placed.setdefault(task.service_id, []).append(placed)
-        return [Put(placed.item, f"placed on node {decision.node.hostname}, which has its volumes")]
+        assert isinstance(placed.item, Task)
+        self._volumes.record(placed.item)
+        return [Put(placed.item, f"placed on node {decision.node.hostname}, {cause}")]
+
+    def _choose(self, task: Task, choice: Choice) -> NodeInfo | Wait | None:
+        """Return the best node that the choice allows. Without one, the task's group finds none either."""
+        group, ranks = group_key(task), self._node_set.ranks
+        for node_ids in (choice.favoured, choice.allowed):
+            mask = sum(1 << ranks[node_id] for node_id in node_ids)
+            if info := next(self._ranked_nodes(group, self._pending_tasks.task_groups[group], mask), None):
+                return info
+        return choice.wait
 
     # ---- preassigned tasks
 
@@ -224,9 +239,11 @@ class SchedulingPass:
         task = self.state.tasks.get(task_id)
         return task is not None and bool(task.node_id) and not is_usable(self.state.nodes.get(task.node_id))
 
-    def _ranked_nodes(self, group: GroupKey, task_group: TaskGroup) -> Iterator[NodeInfo]:
+    def _ranked_nodes(
+        self, group: GroupKey, task_group: TaskGroup, mask: NodeMask = -1
+    ) -> Iterator[NodeInfo]:
         service_id, spec_version, *_ = group
-        candidates = self._node_set.candidates(task_group.fit_key)
+        candidates = self._node_set.candidates(task_group.fit_key) & mask
         ranker = NodeRanker(
             self._node_set, task_group.fit_key, service_id, self._recent_failures(service_id, spec_version)
         )

@@ -11,6 +11,8 @@ from swarmpy.state.table import changed_ids
 
 Dependency = tuple[str, str]
 """("node", ID), ("service", ID), ("volume", name) or ("user", SERVICE.SLOT)."""
+ANY = "*"
+"""In place of a node's ID: all nodes."""
 
 
 class VolumeQueue:
@@ -55,6 +57,7 @@ class VolumeQueue:
         """Queue the tasks that depend on any of `keys`."""
         for key in keys if self._dependents else ():
             self.untried.add_all(self._dependents.get((kind, key), frozenset()))
+            self.untried.add_all(self._dependents.get((kind, ANY), frozenset()))
 
     def retry_all(self) -> None:
         """Queue all tasks."""
@@ -64,7 +67,10 @@ class VolumeQueue:
         """Queue the tasks that are affected by changes to services, volumes and the cluster default."""
         if not self.tasks:
             return
-        self.retry("service", changed_ids(old.services, new.services))
+        self.retry("service", services := changed_ids(old.services, new.services))
+        changed = (state.services.get(key) for key in services for state in (old, new))
+        if any(item is not None and item.view.task_template.container.mounts for item in changed):
+            self.retry_all()  # it may share their volumes
         pairs = [
             (old.volumes.get(key), new.volumes.get(key)) for key in changed_ids(old.volumes, new.volumes)
         ]

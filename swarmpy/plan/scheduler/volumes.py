@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import availability, is_active, is_reachable, is_usable
+from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
@@ -22,37 +24,49 @@ from swarmpy.plan.scheduler.filters import (
     passes_static_filters,
     placement_requirements,
 )
-from swarmpy.plan.scheduler.volume_queue import Dependency
-from swarmpy.plan.volumes.affinity import NONE, REQUIRED, Home, affinity_of, find_home, home_node_id
-from swarmpy.plan.volumes.mounts import mounts_volume, node_name, task_volumes, user_of, volume_mounts
+from swarmpy.plan.scheduler.volume_queue import ANY, Dependency
+from swarmpy.plan.volumes import sharing, survey, waits
+from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes, is_pinned
+from swarmpy.plan.volumes.homes import allows, find_home, home_node_id
+from swarmpy.plan.volumes.mounts import (
+    is_external,
+    is_local,
+    is_moving,
+    is_plain,
+    mounts_volume,
+    node_name,
+    task_volumes,
+    user_of,
+    volume_mounts,
+)
+from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.snapshot import ClusterState
 
 NO_ROOM = "has no room for the task (reservations, host ports or replicas per node)"
 _UNSUITABLE = "does not meet the task's constraints, platform or plugins"
-_ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
-_GIVE_UP = f"set --volume-affinity preferred {_ELSEWHERE}"
-_IMPORT = "import a backup on another node with 'swarmpy volume import'"
 
 
 @dataclass(frozen=True, slots=True)
-class Wait:
-    """What a task is waiting for, and what the user can do about it."""
+class Choice:
+    """Restricts a task that has no data yet to some nodes, by ID."""
 
-    text: str
-    remedy: str = ""
+    allowed: frozenset[str]
+    favoured: frozenset[str]
+    """Those of `allowed` that also suit the services with which it shares volumes."""
+    wait: Wait | None
+    """What to report if none of `allowed` fits; None if all nodes are allowed."""
 
-    @property
-    def reason(self) -> str:
-        """The task's pending reason."""
-        return f"waiting for {self.text}: {self.remedy}" if self.remedy else f"waiting for {self.text}"
+
+Decision = NodeInfo | Choice | Wait | None
 
 
 @dataclass(frozen=True, slots=True)
 class _Occupants:
-    """A node's tasks that hold resources: their slots, and those of them that are stopping."""
+    """A node's tasks that hold resources: their slots, those that are stopping, and those with volumes."""
 
     slots: set[VolumeUser]
     stopping: dict[VolumeUser, list[Task]]
+    with_volumes: list[Task]
 
 
 class VolumePlacement:
@@ -61,66 +75,119 @@ class VolumePlacement:
     def __init__(self, state: ClusterState, info_of: Callable[[str], NodeInfo | None]) -> None:
         self._state, self._info_of = state, info_of
         self._occupants: dict[str, _Occupants] = {}
+        self._placed: dict[str, list[Task]] = {}
+        """The tasks that have a node, including those of this pass, by service ID."""
 
-    def decide(self, task: Task, required: Requirements) -> NodeInfo | Wait | None:
-        """Return the node for the task, or what it must wait for, or None if its volumes leave it free."""
-        state = self._state
+    def decide(self, task: Task, required: Requirements) -> Decision:
+        """Return the node for the task, the nodes to choose from, or what it must wait for. None means that
+        its volumes leave it free.
+        """
+        state, service = self._state, self._state.services.get(task.service_id)
         holds = {
             volume.node_id: Wait(
-                f"volume {volume.name} on node {node_name(state, volume.node_id)}, which is held for "
+                f"{waits.located(state, [volume.name], volume.node_id)}, which is held for "
                 f"{volume.hold.reason or 'an operation'}"
             )
             for volume in state.held_volumes()
             if volume.hold is not None and mounts_volume(state, task, volume)
         }
+        is_free = affinity_of(state, service) == NONE
         if task.node_id:
-            return holds.get(task.node_id)
-        affinity = affinity_of(state, state.services.get(task.service_id))
-        home = find_home(state, task) if affinity != NONE or task.after_hold else None
-        if home is not None:
-            decision = holds.get(home.node_id) or self._at_home(task, required, home, affinity)
-            if decision is not None:
-                return decision
-        return next(iter(holds.values()), None)  # the held volume may be the target of an import or a move
+            return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))
+        if awaited := survey.awaited_names(state, task):
+            return self._survey_wait(task, service, awaited[0])
+        if (not is_free or task.after_hold) and (decision := self._follow(task, required, service, holds)):
+            return decision
+        if holds or is_free:  # the held volume may be the target of an import or a move
+            return next(iter(holds.values()), None)
+        return self._choice(task, service)
 
-    def dependencies(self, task: Task) -> set[Dependency]:
-        """Return everything that `decide` reads for the task, except for the cluster object."""
+    def record(self, task: Task) -> None:
+        """Account for a task that was assigned in this pass."""
+        self._occupants_of(task.node_id).with_volumes.append(task)
+        self._placed_of(task.service_id).append(task)
+
+    def dependencies(self, task: Task, decision: Decision) -> set[Dependency]:
+        """Return everything that `decide` reads for the task, except for the cluster object and the services
+        with volumes.
+        """
         state, user = self._state, user_of(task)
         names = task_volumes(state, task, task.node_id)
         volumes = [item for item in state.volumes_of(user) if user in item.users] if user.slot else []
-        volumes += state.held_volumes()
-        if user.slot and (home := find_home(state, task)) is not None:
-            volumes += home.volumes
+        volumes += [*state.held_volumes(), *(item for name in names for item in state.volumes_named(name))]
+        service = state.services.get(task.service_id)
+        is_shared = service is not None and any(sharing.partners(state, service))
+        reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
         return {
             ("service", task.service_id),
             ("user", user.name),
             *(("volume", name) for name in (*names, *(volume.name for volume in volumes))),
             *(("node", volume.node_id) for volume in volumes),
+            *([("node", ANY)] if reads_all else []),
         }
 
-    def _at_home(
-        self, task: Task, required: Requirements, home: Home, affinity: str
+    def _survey_wait(self, task: Task, service: Service | None, name: str) -> Wait:
+        restored = any(item.restored_from for item in self._state.volumes_named(name))
+        external = is_external(service, task_volumes(self._state, task, "")[name])
+        return waits.for_survey(self._state, name, all_nodes=restored or external)
+
+    # ---- tasks that belong on one node
+
+    def _follow(
+        self, task: Task, required: Requirements, service: Service | None, holds: dict[str, Wait]
     ) -> NodeInfo | Wait | None:
-        names = sorted(volume.name for volume in home.volumes)
-        where = f"volume {', '.join(names)} on node {node_name(self._state, home.node_id)}"
+        """Decide on a task whose volumes have data on a node, or are about to get it there."""
+        state, home = self._state, find_home(self._state, task)
+        places = {item.name: item.node_id for item in (*home.volumes, *home.elsewhere)} if home else {}
+        places |= {name: key for name, key in self._claimed(task, service).items() if name not in places}
+        if not places:
+            return None
+        node_id, pinned = next(iter(places.values())), is_pinned(state, service, task)
+        names = sorted(name for name, key in places.items() if key == node_id)
+        if node_id in holds:
+            return holds[node_id]
+        if pinned and home and home.rivals and home.rivals[0].name in exclusive_volumes(state, service, task):
+            return waits.for_choice(state, home.rivals)
+        for name, other in places.items() if pinned else ():
+            if other != node_id and not is_reachable(state.nodes.get(other)):
+                return waits.for_lost_node(state, [name], other)
+            if other != node_id:
+                return waits.for_reunion(state, waits.located(state, names, node_id), node_id, name, other)
+        return self._at_home(task, required, node_id, names, pinned=pinned)
+
+    def _claimed(self, task: Task, service: Service | None) -> dict[str, str]:
+        """Return the nodes of the tasks that share single-writer volumes with this one, by volume name."""
+        claimed: dict[str, str] = {}
+        for name, partner in sharing.partners(self._state, service) if service else ():
+            for other in (*self._placed_of(partner.id), *self._placed_of(task.service_id)):
+                mounts_it = name in task_volumes(self._state, other, other.node_id)
+                if mounts_it and not other.volumes_recorded and allows(self._state, task, other.node_id):
+                    claimed.setdefault(name, other.node_id)
+        return claimed
+
+    def _at_home(
+        self, task: Task, required: Requirements, node_id: str, names: list[str], *, pinned: bool
+    ) -> NodeInfo | Wait | None:
+        state, info = self._state, self._info_of(node_id)
+        where = waits.located(state, names, node_id)
         move = f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
-        info = self._info_of(home.node_id)
-        if info is None:
-            wait = Wait(f"{where}, which was removed", _IMPORT)
-        elif not is_reachable(info.node):
-            wait = Wait(f"{where}, which is down", f"start the node, {_IMPORT}")
-        elif not passes_static_filters(required, info):
-            wait = Wait(f"{where}, which {_UNSUITABLE}", move)
-        elif not is_usable(info.node):
-            wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
-        else:
+        if info is None or not is_reachable(info.node):
+            wait = waits.for_lost_node(state, names, node_id)
+        elif passes_static_filters(required, info) and is_usable(info.node):
             decision = self._on_usable_node(task, required, info, where)
             if not isinstance(decision, str):
                 return decision
             wait = Wait(f"{where}, which {decision}", move)
             if task.after_hold:  # copying a volume must not be what separates a task from it
                 return wait
-        return Wait(wait.text, f"{wait.remedy}, or {_GIVE_UP}") if affinity == REQUIRED else None
+        elif is_moving(volume := state.volume_on(names[0], node_id)):
+            failed = volume is not None and volume.move is not None and volume.move.error
+            return Wait(f"{where}, which is being moved", "see 'swarmpy volume ls'" if failed else "")
+        elif passes_static_filters(required, info):
+            wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
+        else:
+            wait = Wait(f"{where}, which {_UNSUITABLE}", move)
+        return Wait(wait.text, f"{wait.remedy}, or {waits.GIVE_UP}") if pinned else None
 
     def _on_usable_node(
         self, task: Task, required: Requirements, info: NodeInfo, where: str
@@ -137,6 +204,8 @@ class VolumePlacement:
             # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
             if task.desired > TaskState.READY or old.service_id != task.service_id:
                 return Wait(f"{where}, where the previous task is still stopping")
+        if wait := self._other_writer(task, occupants, where):
+            return wait
         if has_capacity(required, info, task.service_id):
             return info
         if occupants.stopping:
@@ -144,16 +213,85 @@ class VolumePlacement:
         if user in occupants.slots:
             return Wait(
                 f"{where}, which has no room for the new task beside the old one",
-                f"free resources there, or set --volume-affinity none {_ELSEWHERE}",
+                f"free resources there, or set --volume-affinity none {waits.ELSEWHERE}",
             )
         return NO_ROOM
 
+    def _other_writer(self, task: Task, occupants: _Occupants, where: str) -> Wait | None:
+        """Wait for another slot that is leaving the task's single-writer volume, or runs the same program on
+        it. Different programs may share a volume.
+        """
+        service = self._state.services.get(task.service_id)
+        for other in occupants.with_volumes:
+            if user_of(other) == user_of(task) or not contested_volumes(self._state, service, other, task):
+                continue
+            if other.desired > TaskState.RUNNING and not other.kept:
+                return Wait(f"{where}, where {user_of(other).name} is still stopping")
+            if other.service_id != task.service_id and sharing.is_same_program(task, other):
+                return Wait(
+                    f"{where}, where service {other.service_name} runs the same program on it",
+                    f"run 'swarmpy service rm {other.service_name}', or set --volume-affinity preferred on "
+                    "both if they can share the files",
+                )
+        return None
+
+    # ---- tasks that have no data yet
+
+    def _choice(self, task: Task, service: Service | None) -> Choice | None:
+        state, unusable = self._state, self._unusable(task)
+        group = sharing.sharing_group(state, service)[1:] if service is not None else []
+        if not unusable and not group:
+            return None
+        allowed = favoured = frozenset(state.nodes.rows.keys() - unusable.keys())
+        for other in group:
+            expressions = other.view.task_template.placement.constraints
+            fitting = {key for key in favoured if constraints.node_matches(expressions, state.nodes[key])}
+            favoured = frozenset(fitting) or favoured
+        for other in group:
+            used = {item.node_id for item in state.volumes_of(VolumeUser(other.name, 1)) if item.users}
+            favoured = favoured & (used | {item.node_id for item in self._placed_of(other.id)}) or favoured
+        suitable = (wait for key, wait in sorted(unusable.items()) if allows(state, task, key))
+        return Choice(allowed, favoured, next(suitable, None))
+
+    def _unusable(self, task: Task) -> dict[str, Wait]:
+        """Return the nodes on which the task would get an outdated or a wrong volume, each with its wait."""
+        state, service = self._state, self._state.services.get(task.service_id)
+        unusable: dict[str, Wait] = {}
+        for name, requested in task_volumes(state, task, task.node_id).items():
+            copies = [item for item in state.volumes_named(name) if item.node_id in state.nodes]
+            defined = {item.node_id for item in copies if not is_plain(item)}
+            if defined and is_plain(requested):
+                nodes = waits.listed(node_name(state, key) for key in defined)
+                wait = Wait(
+                    f"volume {name}, which has a driver or options only on node {nodes}",
+                    "create it in the same way on a node that can run the task, or define it in the mount",
+                )
+                unusable |= dict.fromkeys(state.nodes.rows.keys() - defined, wait)
+            for item in copies if is_local(requested) else ():
+                is_left = item.left_by and not item.users and name in exclusive_volumes(state, service, task)
+                if item.moved_to or (is_left and task.slot):
+                    node = node_name(state, item.node_id)
+                    unusable[item.node_id] = Wait(
+                        f"volume {name}, of which node {node} has only an outdated copy",
+                        f"accept it with 'swarmpy volume use --node {node} {name}', or remove it with "
+                        f"'swarmpy volume rm --node {node} {name}'",
+                    )
+        return unusable
+
+    def _placed_of(self, service_id: str) -> list[Task]:
+        if service_id not in self._placed:
+            live = (item for item in self._state.tasks_of(service_id) if item.desired <= TaskState.RUNNING)
+            self._placed[service_id] = [item for item in live if item.node_id]
+        return self._placed[service_id]
+
     def _occupants_of(self, node_id: str) -> _Occupants:
         if node_id not in self._occupants:
-            found = self._occupants[node_id] = _Occupants(set(), {})
+            found = self._occupants[node_id] = _Occupants(set(), {}, [])
             for task in self._state.tasks_on(node_id):
                 if holds_resources(task.status.state):
                     found.slots.add(user_of(task))
+                    if volume_mounts(task.template):
+                        found.with_volumes.append(task)
                     if task.desired > TaskState.RUNNING:
                         found.stopping.setdefault(user_of(task), []).append(task)
         return self._occupants[node_id]
@@ -169,8 +307,10 @@ def _requirements(state: ClusterState, task: Task) -> Requirements:
 
 def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task) -> bool:
     """Return whether a start-first update must stop `old` first, because `new` belongs on the same node and
-    only fits there in its place.
+    only fits there in its place, or because both would write to a single-writer volume.
     """
+    if contested_volumes(state, service, old, new):
+        return True
     node = state.nodes.get(old.node_id)
     if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):
         return False
@@ -212,6 +352,8 @@ def with_volume_waits(
     if task.id not in state.tasks or not volume_mounts(task.template):
         return verdicts, ""
     wait = VolumePlacement(state, info_of).decide(task, _requirements(state, task))
+    if isinstance(wait, Choice) and wait.wait is not None and task.status.err == wait.wait.reason:
+        wait = wait.wait
     if not isinstance(wait, Wait):
         return verdicts, ""
     reason, change = f"the task waits for {wait.text}", wait.remedy or f"wait for {wait.text}"

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
@@ -36,7 +38,7 @@ _HOST_PATHS = frozenset(
     | {"/etc/passwd", "/etc/resolv.conf", "/etc/timezone"}
 )
 """With `_HOST_TREES`, the paths that belong to each node's system. Files often mount them without `:ro`."""
-_NO_DATA = f"if it holds no data, mount it read-only or set the label {affinity.LABEL}={affinity.NONE}"
+_NO_DATA = f"if it holds no data, mount it read-only or set the label {AFFINITY_LABEL}={NONE}"
 _CHOOSE = "choose a node with the constraint node.hostname==NAME"
 
 
@@ -329,7 +331,7 @@ class ServiceBinds:
 
     def _follows_data(self) -> bool:
         default = affinity.affinity_of(self._state, None)
-        return self.spec.labels.get(affinity.LABEL, default) != affinity.NONE
+        return self.spec.labels.get(AFFINITY_LABEL, default) != NONE
 
     def _mounted_before(self, mount: Mount) -> bool:
         return self.old is not None and any(m.source == mount.source for m in checked_mounts(self.old.view))

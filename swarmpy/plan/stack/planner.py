@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import SERVICE
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.stack import binds, files, networks, recreate, services
 from swarmpy.plan.stack.draft import Draft
-from swarmpy.plan.stack.model import Stack, Step, Survey, owned
+from swarmpy.plan.stack.model import Stack, StackError, Step, Survey, owned
+from swarmpy.plan.volumes.affinity import contested_volumes
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -34,6 +39,23 @@ def plan(now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey 
     files.prune(draft, state)
     networks.list_leftovers(draft)
     for service in () if stack.prune else orphans:
+        _check_not_renamed(state, draft, service)
         message = "is no longer in the file and keeps running: --prune removes it"
         draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     return draft.steps
+
+
+def _check_not_renamed(before: ClusterState, draft: Draft, orphan: Service) -> None:
+    """Refuse to leave a service running on a single-writer volume that a new service takes over."""
+    live = [task for task in before.tasks_of(orphan.id) if task.desired <= TaskState.RUNNING]
+    for service in owned(draft.state, SERVICE, draft.stack.name):
+        if before.service_named(service.name) is not None or service.view.is_job:
+            continue
+        for old in live:
+            new = new_task(draft.now, draft.state, service, old.slot_key, origin="stack")
+            if names := contested_volumes(draft.state, service, old, new):
+                message = (
+                    f"it would write to volume {min(names)} together with service {orphan.name}, which is no "
+                    "longer in the file: add --prune to remove that service first"
+                )
+                raise StackError("service", service.name, FailedPrecondition(message))

@@ -1,28 +1,33 @@
-"""Volume affinity: how strongly a slot is tied to its data, and which node has that data."""
+"""Volume affinity: how strongly a slot is tied to its data, and which volumes only one task may write to.
+
+A volume is single-writer if it is node-local, mounted read-write, and belongs to one replica.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import lru_cache
 
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.model.labels.volumes import AFFINITIES, AUTO, LABEL, PREFERRED, REQUIRED
+from swarmpy.model.objects import Service, Task
 from swarmpy.plan import features
-from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of, volume_mounts
+from swarmpy.plan.volumes.mounts import NamedVolume, is_local, requested_volume, task_volumes, volume_mounts
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import Table, TableChange
 
-LABEL = "io.swarmpy.volume-affinity"
-"""A label of a service, and of the cluster spec for the default."""
-PREFERRED, REQUIRED, NONE = AFFINITIES = ("preferred", "required", "none")
+Sharer = tuple[Service, NamedVolume]
+"""A service, and how it mounts a volume."""
 
 
 def check_label(state: ClusterState, labels: Mapping[str, str]) -> None:
     """Reject an invalid affinity, and `required` while a manager would ignore it. Raises ClusterError."""
     value = labels.get(LABEL, PREFERRED)
     if value not in AFFINITIES:
-        raise InvalidArgument(f"invalid label {LABEL}={value}: must be preferred, required or none")
+        raise InvalidArgument(f"invalid label {LABEL}={value}: must be auto, preferred, required or none")
     if value == REQUIRED:
         features.require(state, [features.VOLUMES])  # any version can store a label, so no use is recorded
 
@@ -32,57 +37,93 @@ def affinity_of(state: ClusterState, service: Service | None) -> str:
     for item in (service, state.cluster):
         if item is not None and (value := item.view.labels.get(LABEL, "")) in AFFINITIES:
             return value
-    return PREFERRED
+    return (state.cluster.volume_affinity if state.cluster else "") or PREFERRED
+
+
+def protects_data(state: ClusterState, service: Service | None) -> bool:
+    """Return whether the service's affinity is one that puts its data before its availability."""
+    return affinity_of(state, service) in (AUTO, REQUIRED)
+
+
+def has_one_replica(service: Service) -> bool:
+    """Return whether the service has at most one slot."""
+    spec = service.view
+    if spec.mode.api_name == "replicated-job":
+        return spec.mode.job_counts[1] <= 1
+    return spec.mode.api_name == "replicated" and spec.replicas <= 1
+
+
+def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
+    """Return the names of the task's single-writer volumes, if its affinity protects them. A global task is
+    the only replica on its node.
+    """
+    if service is None or not volume_mounts(task.template) or not protects_data(state, service):
+        return set()
+    mounted = task_volumes(state, task, task.node_id, service)
+    names = {name for name, volume in mounted.items() if volume.writable and _stays_local(state, volume)}
+    if isinstance(task.slot_key, str) or has_one_replica(service):
+        return names
+    return names - task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service).keys()
+
+
+def contested_volumes(state: ClusterState, service: Service | None, old: Task, new: Task) -> set[str]:
+    """Return the single-writer volumes of `new` that `old` writes to."""
+    names = exclusive_volumes(state, service, replace(new, node_id=old.node_id))
+    written = task_volumes(state, old, old.node_id) if names else {}
+    return {name for name in names if name in written and written[name].writable}
+
+
+def _stays_local(state: ClusterState, volume: NamedVolume) -> bool:
+    """The Engine ignores the mount's definition of a volume that exists, such as an NFS share."""
+    copies = state.volumes_named(volume.name)
+    return is_local(volume) and (not copies or any(map(is_local, copies)))
+
+
+def owners(state: ClusterState, service: Service | None, volume: NamedVolume) -> list[Service]:
+    """Return the other services whose single-writer volume this is, and whose node `service` must share.
+
+    A job draws only readers to its node: a backup job must not gather the replicas of a service.
+    """
+    if service is None or not protects_data(state, service) or not _stays_local(state, volume):
+        return []
+    return [
+        other
+        for other, mounted in sharers(state.services).get(volume.name, ())
+        if other.id != service.id and mounted.writable and has_one_replica(other)
+        and protects_data(state, other) and not (other.view.is_job and volume.writable)
+    ]  # fmt: skip
+
+
+def sharers(services: Table[Service]) -> Mapping[str, list[Sharer]]:
+    """Return the replicated services that mount each local volume, by name. Templates are left out."""
+    return _sharers(_Key(services.history[-1], services))
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
-    """The node that has a slot's data, and the slot's volumes there."""
+class _Key:
+    """A table as a cache key. Its last change identifies it."""
 
-    node_id: str
-    volumes: tuple[Volume, ...]
-
-
-def find_home(state: ClusterState, task: Task) -> Home | None:
-    """Return where the data of a replicated task's slot is, or None if it has none on any node.
-
-    Volumes that are spread over nodes, as after an import, count for the node with most, then the newest.
-    """
-    user = user_of(task)
-    own = [item for item in state.volumes_of(user) if user in item.users and keeps_data_of(state, task, item)]
-    by_node: dict[str, list[Volume]] = {}
-    for volume in own or _inherited(state, task):
-        by_node.setdefault(volume.node_id, []).append(volume)
-    return max(
-        (Home(node_id, tuple(volumes)) for node_id, volumes in by_node.items()),
-        key=lambda home: (len(home.volumes), max(item.created_at for item in home.volumes), home.node_id),
-        default=None,
-    )
+    change: TableChange
+    services: Table[Service] = field(compare=False)
 
 
-def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
-    """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
-    tied = volume_mounts(task.template) and affinity_of(state, service) != NONE
-    return home.node_id if tied and (home := find_home(state, task)) is not None else ""
-
-
-def keeps_data_of(state: ClusterState, task: Task, volume: Volume) -> bool:
-    """Return whether the task mounts the volume as node-local storage."""
-    requested = task_volumes(state, task, volume.node_id).get(volume.name)
-    return requested is not None and is_local(requested) and is_local(volume)
-
-
-def _inherited(state: ClusterState, task: Task) -> list[Volume]:
-    """Return the existing data for a slot that has never run: imports, or the one copy that other services
-    use. A name that all slots share goes to the first slot only, so that the others still spread.
-    """
-    shared = task_volumes(state, replace(task, slot=task.slot + 1), "") if task.slot_key != 1 else {}
-    found: list[Volume] = []
-    for name in sorted(task_volumes(state, task, "").keys() - shared.keys()):
-        copies = [item for item in state.volumes_named(name) if keeps_data_of(state, task, item)]
-        used = [item for item in copies if item.users]
-        if unclaimed := [item for item in copies if item.unclaimed]:
-            found += unclaimed
-        elif len(used) == 1 and all(user.service != task.service_name for user in used[0].users):
-            found += used
+@lru_cache(maxsize=2)
+def _sharers(key: _Key) -> Mapping[str, list[Sharer]]:
+    found: dict[str, list[Sharer]] = {}
+    for service in key.services:
+        spec = service.view
+        for mount in () if spec.mode.api_name.startswith("global") else spec.task_template.container.mounts:
+            is_named = mount.type in ("", "volume") and mount.source and "{{" not in mount.source
+            if is_named and is_local(volume := requested_volume(mount)):
+                found.setdefault(volume.name, []).append((service, volume))
     return found
+
+
+def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task waits for the node with its data, and does not start elsewhere."""
+    if (affinity := affinity_of(state, service)) != AUTO:
+        return affinity == REQUIRED
+    mounted = task_volumes(state, task, "", service).values()
+    return bool(exclusive_volumes(state, service, task)) or any(
+        owners(state, service, volume) for volume in mounted
+    )

@@ -14,6 +14,9 @@ from swarmpy.model.specs import ContainerSpec, Mount, template_view
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.snapshot import ClusterState
 
+STACK_LABEL = "com.docker.stack.namespace"
+ANONYMOUS_LABEL = "io.swarmpy.anonymous"
+"""Volume label: the name was made up for an anonymous mount; see anonymous.py."""
 _NON_LOCAL_TYPES = frozenset(
     {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
     | {"ramfs", "tmpfs"}
@@ -28,6 +31,9 @@ class NamedVolume:
     name: str
     driver: str
     options: Mapping[str, str]
+    writable: bool = True
+    in_stack: bool = False
+    """Whether a stack file defines it. A stack's other volumes are external."""
 
 
 def is_local(volume: NamedVolume | Volume) -> bool:
@@ -53,7 +59,20 @@ def requested_volume(mount: Mount) -> NamedVolume:
     """Return the volume that a mount asks for."""
     config = mount.volume_options.driver_config if mount.volume_options else None
     driver = config.name.removesuffix(":latest") if config else ""
-    return NamedVolume(mount.source, driver or "local", config.options if config else {})
+    labels = mount.volume_options.labels if mount.volume_options else {}
+    in_stack = STACK_LABEL in labels or ANONYMOUS_LABEL in labels
+    options = config.options if config else {}
+    return NamedVolume(mount.source, driver or "local", options, not mount.read_only, in_stack)
+
+
+def is_plain(volume: NamedVolume | Volume) -> bool:
+    """Return whether the volume is what the Engine creates when a mount gives only a name."""
+    return volume.driver == "local" and not volume.options
+
+
+def is_external(service: Service | None, volume: NamedVolume) -> bool:
+    """Return whether the service's stack file says that the volume exists already."""
+    return service is not None and STACK_LABEL in service.view.labels and not volume.in_stack
 
 
 def task_volumes(
@@ -68,7 +87,8 @@ def task_volumes(
         service = service or state.services.get(task.service_id)
         first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
         mounts = tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
-    return {mount.source: requested_volume(mount) for mount in mounts if mount.source}
+    writable_last = sorted(mounts, key=lambda mount: not mount.read_only)
+    return {mount.source: requested_volume(mount) for mount in writable_last if mount.source}
 
 
 def _expand(
@@ -125,3 +145,15 @@ def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:
     return Volume(
         id=volume_id(name, node_id), name=name, node_id=node_id, node_name=node_name(state, node_id)
     )
+
+
+def is_moving(volume: Volume | None) -> bool:
+    """Return whether the volume has a move that runs, is queued or will be tried again."""
+    move = volume.move if volume is not None else None
+    return move is not None and not (move.requested and move.phase == "failed")
+
+
+def moving_volume(state: ClusterState, task: Task) -> Volume | None:
+    """Return a volume of the task that is being moved off its node."""
+    moving = (item for item in state.moving_volumes() if item.node_id == task.node_id and is_moving(item))
+    return next((item for item in moving if mounts_volume(state, task, item)), None)

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Node, Task, VolumeUser
+from swarmpy.model.objects import Node, Task, Volume, VolumeMove, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
-from swarmpy.plan.volumes.affinity import NONE, affinity_of
+from swarmpy.plan.volumes.affinity import affinity_of
+from swarmpy.plan.volumes.copies import is_occupied
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
 from swarmpy.state.snapshot import ClusterState
 
@@ -23,18 +25,30 @@ def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[s
     """Return `name` and every local volume on the node that is tied to it by a common user, sorted."""
     found, queue = {name}, [name]
     while queue:
-        for task in _next_tasks(state, [queue.pop()], node_id):
-            for other, requested in task_volumes(state, task, node_id).items():
-                volume = state.volume_on(other, node_id)
-                if other not in found and volume is not None and is_local(volume) and is_local(requested):
-                    found.add(other)
-                    queue.append(other)
+        for other in _companions(state, queue.pop(), node_id):
+            if other not in found:
+                found.add(other)
+                queue.append(other)
     return tuple(sorted(found))
+
+
+def _companions(state: ClusterState, name: str, node_id: str) -> Iterator[str]:
+    """Yield the local volumes of the volume's users. A removed service may come back, and need all of its."""
+    for task in next_tasks(state, [name], node_id):
+        for other, requested in task_volumes(state, task, node_id).items():
+            volume = state.volume_on(other, node_id)
+            if volume is not None and is_local(volume) and is_local(requested):
+                yield other
+    volume = state.volume_on(name, node_id)
+    for user in volume.users if volume is not None else ():
+        for item in state.volumes_of(user) if state.service_named(user.service) is None else ():
+            if item.node_id == node_id and user in item.users and "device" not in item.options:
+                yield item.name
 
 
 def services_needing(state: ClusterState, name: str, node_id: str) -> list[str]:
     """Return the sorted names of the services that keep their current data in the node's volume."""
-    return sorted({task.service_name for task in _next_tasks(state, [name], node_id)})
+    return sorted({task.service_name for task in next_tasks(state, [name], node_id)})
 
 
 def check_move(state: ClusterState, name: str, source: str, target: str) -> None:
@@ -54,20 +68,20 @@ def check_move(state: ClusterState, name: str, source: str, target: str) -> None
 def drain_moves(state: ClusterState, node_id: str) -> list[tuple[tuple[str, ...], str]]:
     """Return (volume names, target node ID) for the node's volumes that replicated services use.
 
-    Each group goes to the least loaded node that fits its users, preferably one without an old copy. Raises
-    FailedPrecondition if there is none, unless all users have the affinity `none`: then the group stays.
+    Raises FailedPrecondition if no node can take a group, unless all its users have the affinity `none`: then
+    the group stays.
     """
     moves: list[tuple[tuple[str, ...], str]] = []
     arriving: dict[str, list[Task]] = {node.id: [] for node in state.nodes if node.id != node_id}
     for volume in sorted(state.volumes_on(node_id), key=lambda item: item.name):
         if any(volume.name in names for names, _ in moves) or not is_local(volume):
             continue
-        if not any(user_of(task).slot for task in _next_tasks(state, [volume.name], node_id)):
+        if not any(user_of(task).slot for task in next_tasks(state, [volume.name], node_id)):
             continue
         names = volumes_moving_with(state, volume.name, node_id)
-        tasks = _next_tasks(state, names, node_id)
+        tasks = next_tasks(state, names, node_id)
         try:
-            target = _choose_target(state, names, node_id, arriving)
+            target = choose_target(state, names, node_id, arriving)
         except FailedPrecondition:
             if all(affinity_of(state, state.services.get(task.service_id)) == NONE for task in tasks):
                 continue
@@ -77,15 +91,50 @@ def drain_moves(state: ClusterState, node_id: str) -> list[tuple[tuple[str, ...]
     return moves
 
 
-def _choose_target(
-    state: ClusterState, names: tuple[str, ...], source: str, arriving: dict[str, list[Task]]
+def startable_moves(
+    state: ClusterState, running: Mapping[str, list[Volume]]
+) -> list[tuple[VolumeMove, list[Volume]]]:
+    """Return the moves that can start beside those `running` (by ID), each with its volumes.
+
+    A node sends one at a time, and a service stops for one at a time. Those that an earlier leader began
+    come first, and then the oldest.
+    """
+    groups: dict[str, tuple[VolumeMove, list[Volume]]] = {}
+    for volume in state.moving_volumes():
+        if volume.move is not None and volume.move.phase != "failed" and volume.move.id not in running:
+            groups.setdefault(volume.move.id, (volume.move, []))[1].append(volume)
+
+    def needs(volumes: list[Volume]) -> set[str]:
+        return {key for item in volumes for key in (item.node_id, *(user.service for user in item.users))}
+
+    busy, startable = set[str]().union(*map(needs, running.values())), []
+    for move, volumes in sorted(groups.values(), key=lambda item: (item[0].phase == "queued", item[0].since)):
+        if busy.isdisjoint(needs(volumes)):
+            busy |= needs(volumes)
+            startable.append((move, volumes))
+    return startable
+
+
+def choose_target(
+    state: ClusterState,
+    names: tuple[str, ...],
+    source: str,
+    arriving: Mapping[str, list[Task]],
+    failed_on: Sequence[str] = (),
 ) -> str:
-    infos = [_node_info(state, state.nodes[key], tasks) for key, tasks in arriving.items()]
-    infos.sort(
-        key=lambda info: (any(state.volume_on(name, info.node.id) for name in names), info.active_tasks)
-    )
+    """Return the ID of the least loaded node that fits the volumes' users. Nodes in `failed_on` come last,
+    and before them those with data of their own, which refuse the move. Raises FailedPrecondition if no node
+    fits.
+    """
+    infos = [_node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
+    last_failure = {node_id: number for number, node_id in enumerate(failed_on, 1)}
+
+    def rank(info: NodeInfo) -> tuple[int, bool, int]:
+        occupied = any(is_occupied(state, name, info.node.id) for name in names)
+        return last_failure.get(info.node.id, 0), occupied, info.active_tasks
+
     obstacles: list[str] = []
-    for info in infos:
+    for info in sorted(infos, key=rank):
         if not (obstacle := _obstacle(state, names, source, info)):
             return info.node.id
         obstacles.append(f"{info.node.hostname}: {obstacle}")
@@ -113,11 +162,13 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
     for name in names:
         if (volume := state.volume_on(name, source)) is not None and not is_local(volume):
             return f"volume {name} keeps no data on node {node_name(state, source)}, so it needs no move"
+        if volume is not None and volume.restored_from:
+            return f"the nodes have not confirmed since the restore that this is the current copy of {name}"
         if volume is not None and "device" in volume.options:
             return f"volume {name} has a device option; copy it with the tools of that storage"
-        if users := [task for task in _next_tasks(state, [name], target.id) if not _is_surplus(state, task)]:
+        if users := [task for task in next_tasks(state, [name], target.id) if not _is_surplus(state, task)]:
             return f"{user_of(users[0]).name} uses the volume {name} there; choose another node"
-    for task in _next_tasks(state, names, source):
+    for task in next_tasks(state, names, source):
         user = user_of(task)
         if not user.slot:
             return f"the global service {user.name} uses it, and its tasks do not move; export and import it"
@@ -144,7 +195,7 @@ def _is_surplus(state: ClusterState, task: Task) -> bool:
     return bool(live) and isinstance(task.slot_key, int) and task.slot_key not in live
 
 
-def _next_tasks(state: ClusterState, names: Collection[str], node_id: str) -> list[Task]:
+def next_tasks(state: ClusterState, names: Collection[str], node_id: str) -> list[Task]:
     """Return the task that each user of the node's volumes would get next, if that still mounts one."""
     users: set[VolumeUser] = set()
     for name in names:

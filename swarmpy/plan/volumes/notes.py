@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeUser
-from swarmpy.plan.volumes.affinity import NONE, REQUIRED, affinity_of, keeps_data_of
+from swarmpy.plan.volumes.affinity import affinity_of, is_pinned
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
+from swarmpy.plan.volumes.homes import keeps_data_of
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
+from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
+from swarmpy.plan.volumes.relocation import must_leave
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -65,17 +70,50 @@ def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Vo
 
 
 def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -> list[str]:
-    """Name the volumes that stay on a node which `tasks` must leave, and what becomes of those tasks."""
+    """Name the volumes on a node which `tasks` must leave, and what becomes of them and of those tasks."""
     warnings: dict[str, None] = {}
     for task in sorted(tasks, key=user_of):
-        user, affinity = user_of(task), affinity_of(state, state.services.get(task.service_id))
+        user, service = user_of(task), state.services.get(task.service_id)
         for name, requested in task_volumes(state, task, node.id).items():
-            if not user.slot or affinity == NONE or not is_local(state.volume_on(name, node.id) or requested):
+            is_tied = user.slot and affinity_of(state, service) != NONE
+            if not is_tied or not is_local(state.volume_on(name, node.id) or requested):
+                continue
+            if (obstacle := obstacle_to_moving(state, name, node)) == "":
+                warnings[
+                    f"volume {name} moves to another node, and {user.name} stops for the end of the copy: "
+                    f"keep node {node.hostname} up until then (see 'swarmpy volume ls', or use --wait)"
+                ] = None
                 continue
             outcome = (
                 f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
-                if affinity == REQUIRED
+                if is_pinned(state, service, task)
                 else start_elsewhere(state, user, [name], node.id)
             )
-            warnings[f"volume {name} stays on node {node.hostname}: {user.name} {outcome}"] = None
+            warning = f"volume {name} stays on node {node.hostname}: {user.name} {outcome}"
+            warnings[f"{warning}; {obstacle}" if obstacle else warning] = None
     return list(warnings)
+
+
+def obstacle_to_moving(state: ClusterState, name: str, node: Node) -> str | None:
+    """Return "" if the leader will move the volume off the changed node, or why it cannot, or None if it will
+    not try.
+    """
+    names = volumes_moving_with(state, name, node.id)
+    volumes = (state.volume_on(item, node.id) for item in names)
+    if not any(volume is not None and must_leave(state, volume, node) for volume in volumes):
+        return None
+    try:
+        choose_target(state, names, node.id, {})
+    except FailedPrecondition as error:
+        return error.message
+    return ""
+
+
+def describe_move(state: ClusterState, volume: Volume) -> str:
+    """Describe the progress of a volume's move in a few words."""
+    assert volume.move is not None
+    move, target = volume.move, node_name(state, volume.move.target)
+    if move.phase == "failed":
+        return f"move to {target} failed: {move.error}"
+    percent = f" {min(99, 100 * move.copied // move.total)}%" if move.copied and move.total else ""
+    return f"moving to {target} ({move.phase}{percent})"

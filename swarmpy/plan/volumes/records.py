@@ -15,11 +15,13 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task, Volume, VolumeUser
 from swarmpy.plan import features
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes.affinity import REQUIRED, affinity_of
+from swarmpy.plan.volumes.affinity import affinity_of, is_pinned
 from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.mounts import (
     is_local,
@@ -136,7 +138,12 @@ class _Recorder:
         claimed.append(volume.id)
         users = _with(_make_room(self._state, volume.users, user), user)
         return replace(
-            volume, users=users, left_by=_without(volume.left_by, user), moved_to="", unclaimed=False
+            volume,
+            users=users,
+            left_by=_without(volume.left_by, user),
+            moved_to="",
+            unclaimed=False,
+            found=False,
         )
 
 
@@ -162,7 +169,7 @@ def _without(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUse
 
 
 def drop_lost(_now: int, state: ClusterState) -> Plan:
-    """Delete the volumes of removed nodes, except those that a slot with required affinity waits for."""
+    """Delete the volumes of removed nodes, except those that a slot would wait for."""
     return Plan(tuple(
         Delete("volume", volume.id, "its node was removed")
         for node_id in state.removed_nodes_with_volumes()
@@ -172,5 +179,8 @@ def drop_lost(_now: int, state: ClusterState) -> Plan:
 
 
 def _is_required_by(state: ClusterState, user: VolumeUser) -> bool:
+    """A removed service counts under `auto`, because its stack may be deployed again."""
     service = state.service_named(user.service)
-    return bool(user.slot) and service is not None and affinity_of(state, service) == REQUIRED
+    if service is None or not user.slot:
+        return bool(user.slot) and affinity_of(state, None) == AUTO
+    return is_pinned(state, service, new_task(state.at, state, service, user.slot, origin="volume"))

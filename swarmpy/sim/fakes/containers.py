@@ -175,6 +175,13 @@ class Container:
         """Whether the container accepts TCP connections on `port` at virtual time `now`."""
         return self.state == "running" and now >= self.port_listens_at.get(port, self.listens_at)
 
+    @property
+    def written_volumes(self) -> tuple[str, ...]:
+        """The names of the volumes that it mounts read-write."""
+        mounts = (self.config.get("HostConfig") or {}).get("Mounts") or ()
+        named = (mount for mount in mounts if mount.get("Type") == "volume" and mount.get("Source"))
+        return tuple(mount["Source"] for mount in named if not mount.get("ReadOnly"))
+
     def inspect(self) -> ObservedContainer:
         """Return the container as the Engine's inspect endpoint reports it."""
         return ObservedContainer(
@@ -183,6 +190,7 @@ class Container:
             health_log=self.health_log, started_at=self.started_at, finished_at=self.finished_at,
             ports=self.ports, sandbox=self.sandbox, image_volumes=tuple(self.config.get("Volumes") or ()),
             hostname=str(self.config.get("Hostname") or self.id[:12]), image=self.image,
+            written_volumes=self.written_volumes,
             options={name: dict(one) for name, one in sorted(self.networks.items()) if one},
             networks=tuple((name, self.endpoint(name)) for name in sorted(self.networks)),
         )  # fmt: skip

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Pass, VolumeContainer
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
@@ -45,6 +45,7 @@ class VolumeStorage:
     content: dict[str, bytes] = field(default_factory=dict)
     labels: dict[str, dict[str, str]] = field(default_factory=dict)
     options: dict[str, dict[str, str]] = field(default_factory=dict)
+    marks: dict[str, Mark] = field(default_factory=dict)
     staging: list[_Staging] = field(default_factory=list)
     free_bytes: int = 1 << 40
     has_rsync: bool = True
@@ -128,6 +129,17 @@ class SimVolumes:
         """Return whether the volume has no content."""
         return not self._storage.content[volume.name]
 
+    async def read_mark(self, volume: LocalVolume) -> Mark | None:
+        """Return the volume's mark."""
+        return self._storage.marks.get(volume.name)
+
+    async def write_mark(self, name: str, mark: Mark) -> None:
+        """Replace an earlier mark."""
+        if not await self.find(name):
+            raise EngineError(f"get {name}: no such volume", missing=True)
+        if self._storage.marks.get(name, mark).at <= mark.at:
+            self._storage.marks[name] = mark
+
     async def remove(self, name: str) -> None:
         """Remove a volume that no container refers to."""
         if self._containers(name):
@@ -135,6 +147,7 @@ class SimVolumes:
         if self._storage.content.pop(name, None) is None:
             raise EngineError(f"get {name}: no such volume", missing=True)
         self._storage.labels.pop(name, None)
+        self._storage.marks.pop(name, None)
         self._storage.options.pop(name, None)
 
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:

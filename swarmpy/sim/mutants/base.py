@@ -32,7 +32,7 @@ Patch = tuple[Any, str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A planted bug, which must be detected in `scenario` (consensus or cluster) within `max_seeds` seeds."""
+    """A planted bug, which must be detected in `scenario` within `max_seeds` seeds."""
 
     name: str
     description: str

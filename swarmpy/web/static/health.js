@@ -19,6 +19,7 @@ function holdStatus({ state, reason, first_start: isFirst }) {
 export function serviceStatus(service) {
   const { update, running, total } = service;
   const tone = running ? "warn" : "bad";
+  if (service.volume_wait) return status(tone, "Waiting for a volume", service.volume_wait);
   if (update?.state.endsWith("paused")) {
     return status(tone, update.state === "paused" ? "Update paused" : "Rollback paused", update.message);
   }
@@ -28,6 +29,7 @@ export function serviceStatus(service) {
   }
   if (service.job && service.converged) return status("idle", total ? "Completed" : "Idle");
   if (service.failing) return status(running < total ? "bad" : "warn", "Failing", service.failing);
+  if (service.pending?.startsWith("waiting for volume ")) return status("busy", "Starting", service.pending);
   if (service.pending) return status(tone, "Unschedulable", service.pending);
   if (service.held) return holdStatus(service.held);
   if (isRollingOut(service)) return status("busy", update.state === "updating" ? "Updating" : "Rolling back");

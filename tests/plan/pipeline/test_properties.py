@@ -21,6 +21,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from swarmpy.manager.dispatcher.table_cache import TableCache
 from swarmpy.model.commands import AttachContainer, DetachContainer, HoldVolume, ReleaseVolume, RemoveNetwork
 from swarmpy.model.errors import ClusterError, FailedPrecondition
+from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState, is_valid_transition
 from swarmpy.model.objects import Attachment, Resource
 from swarmpy.model.specs import VNI_OPTION
@@ -34,7 +35,6 @@ from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import task_requirements
-from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete
 from swarmpy.state.invariants import check, check_transition
 from swarmpy.state.snapshot import ClusterState
@@ -126,7 +126,7 @@ def specs(draw, name, *, is_global):
             {"Mode": "dnsrr"}, {"Ports": [{"TargetPort": 80}]}, {"Ports": [{"TargetPort": 80}, {"TargetPort": 81}]},
         ]))  # fmt: skip
     if draw(st.booleans()):
-        rest["Labels"] = {affinity.LABEL: draw(st.sampled_from(["required", "none"]))}
+        rest["Labels"] = {LABEL: draw(st.sampled_from(["auto", "auto", "required", "none"]))}
     replicas = None if is_global else draw(st.integers(0, 5))
     image = draw(st.sampled_from(["app:1", "app:2"]))
     return spec(name, replicas, image=image, template=draw(templates()), **rest)

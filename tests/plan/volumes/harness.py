@@ -5,11 +5,17 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from msgspec.structs import replace
+
 from swarmpy.model import commands as c
+from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.plan.volumes.affinity import LABEL
+from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes.moves import startable_moves
+from swarmpy.state.changes import Put
 from swarmpy.state.invariants import check, check_transition
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
@@ -28,10 +34,18 @@ def stateful(
 
 
 class VolumeHarness(PlanHarness):
-    def __init__(self, *extra_nodes) -> None:
-        nodes = [make_node(name, plugins=(("Volume", "ebs"),)) for name in ("w1", "w2", "w3")]
+    """A cluster that was upgraded from 0.2.0, or with `new` one that this version created."""
+
+    def __init__(self, *extra_nodes, new=False) -> None:
+        nodes = [
+            make_node(name, plugins=(("Volume", "ebs"),), feature_level=2) for name in ("w1", "w2", "w3")
+        ]
         super().__init__(*nodes, *extra_nodes, planner=self._lawful)
         self._incremental = reconcile.Planner()
+        self.disks: dict[str, list[LocalVolume]] = {}
+        """What nodes report in surveys besides the volumes on record, by hostname."""
+        if new:
+            self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=2)))
 
     def _lawful(self, now, state):
         plan = reconcile.plan(now, state)
@@ -59,7 +73,32 @@ class VolumeHarness(PlanHarness):
         self.settle()
         return warnings
 
+    def survey(self) -> None:
+        if (request := survey.next_survey(self.state)) is None:
+            return
+        volumes = {}
+        for node in filter(survey.must_answer, self.state.nodes):
+            known = {item.name: LocalVolume(name=item.name) for item in self.state.volumes_on(node.id)}
+            known |= {item.name: item for item in self.disks.get(node.hostname, ())}
+            volumes[node.id] = tuple(known.values())
+        self.submit(replace(request, volumes=volumes))
+
+    def finish_move(self) -> str:
+        """Carry out the only move as the leader does, and return its target."""
+        [(move, volumes)] = startable_moves(self.state, {})
+        names, source = tuple(item.name for item in volumes), volumes[0].node_id
+        for name in names:
+            self.hold(source.removeprefix("node-"), name)
+        self.settle()
+        self.submit(
+            c.ReleaseVolume(names=names, node_id=source, holder="h", moved_to=move.target, move=move.id)
+        )
+        self.settle()
+        return move.target.removeprefix("node-")
+
     def settle(self) -> None:
+        self.plan()
+        self.survey()
         self.run_agents()
         self.advance(6)
         self.run_agents()

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.volumes.affinity import LABEL
 from swarmpy.state.changes import Put
 from tests.plan.harness import GIB, make_node, spec
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
@@ -163,9 +163,9 @@ def test_cluster_without_named_volumes_can_still_be_downgraded(cluster):
 
 
 def test_invalid_or_misplaced_label_is_refused(cluster):
-    with pytest.raises(InvalidArgument, match="must be preferred, required or none"):
+    with pytest.raises(InvalidArgument, match="must be auto, preferred, required or none"):
         cluster.deploy(stateful(affinity="always"))
-    with pytest.raises(InvalidArgument, match="must be preferred, required or none"):
+    with pytest.raises(InvalidArgument, match="must be auto, preferred, required or none"):
         cluster.submit(c.UpdateCluster(version=1, spec=json.dumps({"Labels": {LABEL: ""}})))
     with pytest.raises(InvalidArgument, match="is a service label"):
         cluster.deploy(spec("db", template={"ContainerSpec": {"Image": "a", "Labels": {LABEL: "required"}}}))
@@ -173,7 +173,7 @@ def test_invalid_or_misplaced_label_is_refused(cluster):
 
 def test_hint_is_given_once_and_only_to_a_movable_single_replica(cluster):
     [hint] = cluster.deploy(stateful())
-    assert "--volume-affinity required" in hint
+    assert "--volume-affinity auto" in hint
     assert cluster.deploy(stateful(image="app:2")) == ()
     assert cluster.deploy(stateful("many", 2)) == cluster.deploy(stateful("each", None)) == ()
     assert (

@@ -7,7 +7,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.types import EMPTY_PLAN
-from swarmpy.plan.volumes import drain_moves
+from swarmpy.plan.volumes.moves import drain_moves
 from swarmpy.plan.volumes.records import MAX_REMOVED_SERVICES
 from tests.plan.harness import GIB
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
@@ -155,7 +155,7 @@ def test_slots_that_were_scaled_away_do_not_block_a_move(cluster):
 
 def test_service_that_stays_with_an_abandoned_copy_is_told(cluster):
     cluster.deploy(stateful())
-    cluster.deploy(stateful("backup", affinity="required"))
+    cluster.deploy(stateful("backup", image="backup:1", affinity="required"))
     [home] = cluster.where()
     for state in (NodeState.DOWN, NodeState.READY):
         cluster.set_node(home, state=state)

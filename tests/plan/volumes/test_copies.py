@@ -6,8 +6,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.volumes import check_move, services_needing
 from swarmpy.plan.volumes.copies import occupied_message
+from swarmpy.plan.volumes.moves import check_move, services_needing
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
 
@@ -38,7 +38,7 @@ def test_data_that_was_left_behind_is_to_be_exported_before_it_is_replaced(clust
     assert "swarmpy volume" not in message
 
 
-def test_start_on_the_source_of_an_earlier_move_is_announced(cluster):
+def test_source_of_an_earlier_move_is_not_reused(cluster):
     cluster.deploy(stateful())
     [first] = cluster.where()
     cluster.hold(first)
@@ -49,11 +49,11 @@ def test_start_on_the_source_of_an_earlier_move_is_announced(cluster):
     [warning] = cluster.submit(
         c.UpdateNode(node=node.id, version=node.version, spec='{"Availability":"drain"}')
     )
-    assert warning.endswith(f"may resume on the older copy on node {first}")
+    assert warning.endswith("starts on another node without that data")
     cluster.settle()
+    assert f"node {first} has only an outdated copy: accept it with" in cluster.slots()[0].status.err
+    cluster.deploy(stateful(affinity="none"))
     assert cluster.where() == [first]
-    [note] = explain(cluster.state, "db").notes
-    assert note.endswith(f"on node {first} does not have that data, and uses that node's older copy")
 
 
 @pytest.mark.parametrize("affinity", ["preferred", "required"])

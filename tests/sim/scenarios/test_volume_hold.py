@@ -8,7 +8,7 @@ import pytest
 from swarmpy.model.commands import CreateService, HoldVolume, ReleaseVolume
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.volumes import is_quiesced
+from swarmpy.plan.volumes.mounts import is_quiesced
 from tests.node.test_broken_log import ClusterHarness
 
 DB = {

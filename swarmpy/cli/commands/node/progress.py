@@ -82,6 +82,11 @@ def _check(status: dict[str, Any], availability: str) -> None:
     name = escape_control(status["name"])
     if status["availability"] != availability:
         raise CommandError(f"stopped waiting: node {name} was set to {status['availability']} meanwhile")
+    for item in filter(lambda task: task.get("error"), status["tasks"]):
+        raise CommandError(escape_control(
+            f"{item['name']} cannot leave node {name}: {item['error']}. The leader keeps trying: see "
+            "`swarmpy volume ls`."
+        ))  # fmt: skip
     if status["state"] == "down":
         raise CommandError(
             f"node {name} is down, so it cannot confirm the change: its tasks are rescheduled, but their "

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from swarmpy.cli.commands.service.outcome import idle_rollback_warning, paused_update_warning
-from swarmpy.cli.format.human import display_image, natural_sort_key, short_id
+from swarmpy.cli.format.human import display_image, escape_control, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
@@ -56,7 +56,7 @@ def _format_replicas(service: dict[str, Any], mode: str) -> str:
     max_per_node = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("MaxReplicas") or 0
     if max_per_node and mode in ("replicated", "replicated job"):
         text += f" (max {max_per_node} per node)"
-    return text
+    return f"{text} (waiting for a volume)" if status.get("VolumeWaits") else text
 
 
 def _bracket_ipv6(address: str) -> str:
@@ -121,6 +121,9 @@ def print_services(services: list[dict[str, Any]], parsed: ParsedArgs) -> None:
     print_list(
         rows, _HEADERS, _DEFAULT_COLUMNS, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet")
     )
+    for service in () if parsed.get_bool("quiet") or parsed.get_str("format") else services:
+        for wait in ((service.get("ServiceStatus") or {}).get("VolumeWaits") or ())[:1]:
+            warn(escape_control(f"Warning: service {service['Spec']['Name']} is {wait}"))
 
 
 def inspect(parsed: ParsedArgs) -> int:

@@ -154,8 +154,8 @@ GROUP = CommandGroup(
                 ),
                 Flag(
                     "volume-affinity",
-                    choice("preferred", "required", "none"),
-                    'Default volume affinity ("preferred", "required", "none"; swarmpy extension)',
+                    choice("auto", "preferred", "required", "none"),
+                    'Default volume affinity ("auto", "preferred", "required", "none"; swarmpy extension)',
                 ),
             ),
         ),

@@ -1,4 +1,4 @@
-"""Handlers for `swarmpy volume ls`, `inspect` and `rm`."""
+"""Handlers for `swarmpy volume ls`, `inspect`, `rm` and `use`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.client.api import Client, path_segment
 
 VOLUMES = "/swarmpy/v1/volumes"
 REMOVE_TIMEOUT = 3600.0
-"""Seconds to wait for the files of a volume to be deleted."""
+"""Seconds to wait for the files of a volume to be deleted, or for its tasks to stop."""
 _HEADERS = {
     "Name": "NAME",
     "Node": "NODE",
@@ -44,7 +44,7 @@ def _row(volume: dict[str, Any]) -> dict[str, str]:
         "Node": volume["node"]["name"],
         "Driver": volume["driver"],
         "Size": "N/A" if volume["size"] is None else format_bytes(volume["size"]),
-        "Status": volume["status"],
+        "Status": volume["move"]["summary"] if volume.get("move") else volume["status"],
         "Users": ", ".join(volume["services"] + volume["containers"]),
     }
     return {key: escape_control(value) for key, value in row.items()}
@@ -63,6 +63,7 @@ def _details(volume: dict[str, Any]) -> dict[str, Any]:
         "Size": volume["size"],
         "Status": volume["status"],
         "MovedTo": volume["moved_to"],
+        "Move": {key.capitalize(): value for key, value in (volume.get("move") or {}).items()} or None,
         "Services": volume["services"],
         "Containers": volume["containers"],
     }
@@ -99,3 +100,13 @@ def remove(parsed: ParsedArgs) -> int:
     client = Client(parsed.host, timeout=REMOVE_TIMEOUT)
     query = {"node": parsed.get_str("node"), "force": str(parsed.get_bool("force"))}
     return remove_each(parsed.args, lambda name: client.call("DELETE", volume_path(name), query=query))
+
+
+def use(parsed: ParsedArgs) -> int:
+    """Make one node's copy of a volume the one that tasks use."""
+    if not parsed.get_str("node"):
+        raise CommandError("no node: name the one that has the copy with --node NODE")
+    client = Client(parsed.host, timeout=REMOVE_TIMEOUT)
+    client.call("POST", f"{volume_path(parsed.args[0])}/use", query={"node": parsed.get_str("node")})
+    echo(parsed.args[0])
+    return 0

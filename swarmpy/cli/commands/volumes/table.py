@@ -43,7 +43,7 @@ GROUP = CommandGroup(
                 Flag(
                     "force",
                     BOOL,
-                    "Remove the data of a service that has no task on it, or forget a volume on a lost node",
+                    "Remove data that exists nowhere else, or forget a volume on a lost node",
                     short="f",
                 ),
                 _WHICH_NODE,
@@ -51,12 +51,27 @@ GROUP = CommandGroup(
         ),
         Command(
             "move",
-            "Stop a volume's tasks, copy it to another node and start them there",
+            "Move a volume and its tasks to another node",
             "swarmpy.cli.commands.volumes.transfer:move",
             args="VOLUME",
             count=(1, 1),
             completes="volume",
-            flags=(_WHICH_NODE, _OVERWRITE, _QUIET, Flag("to", STRING, "Target node (required)")),
+            flags=(
+                Flag("cancel", BOOL, "Cancel the volume's move, instead of starting one"),
+                _WHICH_NODE,
+                _OVERWRITE,
+                _QUIET,
+                Flag("to", STRING, "Target node (required)"),
+            ),
+        ),
+        Command(
+            "use",
+            "Make one node's copy of a volume the one that its tasks use",
+            "swarmpy.cli.commands.volumes.handlers:use",
+            args="VOLUME",
+            count=(1, 1),
+            completes="volume",
+            flags=(Flag("node", STRING, "Node that has the copy (required)"),),
         ),
         Command(
             "export",

@@ -36,20 +36,28 @@ def _follow(client: Client, path: str, query: dict[str, str], *, quiet: bool) ->
     """Start an operation and show its events, one per line, until it ends. Raises CommandError."""
     rest = b""
     with Progress(quiet=quiet) as progress:
-        for chunk in client.stream(path, query, method="POST"):
-            *lines, rest = (rest + chunk).split(b"\n")
-            for line in lines:
-                progress.handle(json.loads(line))
+        try:
+            for chunk in client.stream(path, query, method="POST"):
+                *lines, rest = (rest + chunk).split(b"\n")
+                for line in lines:
+                    progress.handle(json.loads(line))
+        except KeyboardInterrupt:
+            progress.say("The move continues: see `swarmpy volume ls`, or `swarmpy volume move --cancel`.")
+            raise
     if not progress.done:
         raise CommandError(_INTERRUPTED)
 
 
 def move(parsed: ParsedArgs) -> int:
     """Move a volume, and those that its tasks also use, to another node."""
-    if not parsed.get_str("to"):
+    client, path = Client(parsed.host), f"{volume_path(parsed.args[0])}/move"
+    if parsed.get_bool("cancel"):
+        client.call("DELETE", path, query=_query(parsed))
+    elif not parsed.get_str("to"):
         raise CommandError("no target node: name one with --to NODE")
-    query = _query(parsed, "overwrite") | {"to": parsed.get_str("to")}
-    _follow(Client(parsed.host), f"{volume_path(parsed.args[0])}/move", query, quiet=parsed.get_bool("quiet"))
+    else:
+        query = _query(parsed, "overwrite") | {"to": parsed.get_str("to")}
+        _follow(client, path, query, quiet=parsed.get_bool("quiet"))
     echo(parsed.args[0])
     return 0
 

@@ -10,6 +10,7 @@ import msgspec
 from swarmpy.model.labels.devices import NOTHING, Request
 from swarmpy.model.messages import AssignedTask, Payload
 from swarmpy.model.objects import DeviceAccess, TaskStatus
+from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -66,6 +67,7 @@ class Container(msgspec.Struct, frozen=True):
     link_error: str = ""
     """Why it must be stopped after permanently losing a network link, or ""."""
     image_volumes: tuple[str, ...] = ()
+    written_volumes: tuple[str, ...] = ()
 
     @property
     def task_id(self) -> str:
@@ -152,6 +154,8 @@ class Start:
     key: str
     container_id: str
     mounts: Mounts | None = None
+    marks: tuple[MarkParams, ...] = ()
+    """What to store beside its volumes first."""
 
 
 @dataclass(frozen=True, slots=True)

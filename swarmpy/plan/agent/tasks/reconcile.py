@@ -345,13 +345,33 @@ def _plan_created(
         return (Report(local.id, ready),) if state < TaskState.READY else ()
     if container.maybe_starting or not _has_payloads(node_state, local):
         return ()
+    names = local.assigned.exclusive_volumes
+    if names and any(_is_leaving(node_state, other, names) for other in node_state.containers):
+        return ()
     try:
-        start = Start(local.id, container.id, _mounts(node_state, local))
+        start = Start(local.id, container.id, _mounts(node_state, local), local.assigned.marks)
     except ValueError as error:
         return (_report_error(now, local, str(error), container),)
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start
+
+
+def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[str, ...]) -> bool:
+    """Return whether the container is to be stopped, and may still write to one of `volumes`. The leader does
+    not know of all such containers: not of orphaned tasks, nor of those from after a restored backup.
+    """
+    if not any(name in container.written_volumes for name in volumes):
+        return False
+    owner = node_state.tasks.get(container.task_id)
+    if (
+        owner
+        and not owner.unassigned
+        and max(owner.assigned.desired, owner.status.state) <= TaskState.RUNNING
+    ):
+        return False
+    may_start = container.maybe_starting or container.task_id in node_state.in_flight
+    return container.alive or (container.state == "created" and may_start)
 
 
 def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:

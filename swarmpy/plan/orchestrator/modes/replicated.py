@@ -9,9 +9,9 @@ from itertools import islice
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slot_index import SlotIndex, SlotLocations
-from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire, spec_parts
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes.affinity import REQUIRED, affinity_of
+from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.mounts import is_local, requested_volume, volume_mounts
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -66,10 +66,11 @@ def scale(
 
 
 def _requires_its_data(state: ClusterState, service: Service) -> bool:
-    """Return whether the service, which is not a job, has required affinity and a node-local volume."""
-    if service.view.is_job or affinity_of(state, service) != REQUIRED:
+    """Return whether the service, which is not a job, has a node-local volume that its affinity protects."""
+    if service.view.is_job or not protects_data(state, service):
         return False
-    return any(is_local(requested_volume(mount)) for mount in volume_mounts(spec_parts(service.spec)[0]))
+    task = new_task(state.at, state, service, 1, origin="replicas")
+    return any(is_local(requested_volume(mount)) for mount in volume_mounts(task.template))
 
 
 def _add_slots(

@@ -18,7 +18,10 @@ const COLUMNS = [
   },
   {
     title: "Status",
-    cell: (volume) => badge({ tone: TONES[volume.status] ?? "idle", label: capitalize(volume.status) }),
+    cell: ({ move, status }) =>
+      move
+        ? inline([badge({ tone: move.error ? "warn" : "busy", label: "Moving" }), muted(move.summary)])
+        : badge({ tone: TONES[status] ?? "idle", label: capitalize(status) }),
     sort: (volume) => volume.status,
   },
   {

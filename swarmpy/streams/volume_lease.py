@@ -9,15 +9,16 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from typing import Protocol
 
-from swarmpy.model.commands import HoldVolume, ReleaseVolume
+from swarmpy.model.commands import AnyCommand, HoldVolume, ReleaseVolume, Result
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import features
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import is_quiesced
-from swarmpy.ports import ControlPlane
+from swarmpy.plan.volumes.mounts import is_quiesced
+from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
 
@@ -27,11 +28,24 @@ RENEW_INTERVAL = 5.0
 """Seconds between renewals."""
 
 
+class Control(Protocol):
+    """The part of `ControlPlane` that reads and changes the cluster state."""
+
+    async def read_state(self) -> ClusterState:
+        """Return the current state."""
+
+    async def submit(self, command: AnyCommand) -> Result:
+        """Commit a command."""
+
+    async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
+        """Return the state once its version exceeds `since`, or after `timeout` seconds."""
+
+
 class Lease:
     """Holds on the volumes `names` on each of `nodes`."""
 
     def __init__(
-        self, control: ControlPlane, holder: str, names: tuple[str, ...], nodes: Sequence[Node], reason: str
+        self, control: Control, holder: str, names: tuple[str, ...], nodes: Sequence[Node], reason: str
     ) -> None:
         self._control, self._names, self._nodes, self._reason = control, names, nodes, reason
         self.holder = holder

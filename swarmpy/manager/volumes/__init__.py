@@ -1,0 +1,1 @@
+"""The leader's work on node-local volumes: moves and surveys."""

@@ -1,0 +1,57 @@
+"""Names for anonymous volumes, under which each slot keeps its data from task to task.
+
+Only a task's copy of the template has them, so the service's spec stays as it was sent.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import lru_cache
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from swarmpy.model.specs import Mount, TaskTemplate, VolumeOptions, compact_json, template_view
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, requested_volume
+
+MAX_PATH_LENGTH = 40
+"""Characters of the mount's path that appear in a name."""
+
+
+def holds_data(mount: Mount) -> bool:
+    """Return whether the mount is an anonymous volume in which a task can store data on its node."""
+    anonymous = mount.type in ("", "volume") and not mount.source
+    return anonymous and not mount.read_only and is_local(requested_volume(mount))
+
+
+@lru_cache(maxsize=20_000)
+def with_names(template: str, service_name: str) -> str:
+    """Return the task template (JSON) with SERVICE.SLOT.PATH-HASH as the name of each anonymous volume."""
+    mounts = template_view(template).container.mounts
+    if not any(map(holds_data, mounts)):
+        return template
+    raw = json.loads(template)
+    for mount, fields in zip(mounts, raw["ContainerSpec"]["Mounts"], strict=True):
+        if holds_data(mount):
+            path = re.sub(r"[^a-zA-Z0-9_]+", "-", mount.target).strip("-")[-MAX_PATH_LENGTH:]
+            digest = crc32(mount.target.rstrip("/").encode(errors="replace"))
+            fields["Source"] = f"{service_name}.{{{{.Task.Slot}}}}.{path}-{digest:08x}"
+            options = fields["VolumeOptions"] = fields.get("VolumeOptions") or {}
+            options["Labels"] = {**(options.get("Labels") or {}), ANONYMOUS_LABEL: ""}
+    return compact_json(raw)
+
+
+def without_names(template: TaskTemplate) -> TaskTemplate:
+    """Undo `with_names`, in a form that is only for comparing templates."""
+    mounts = tuple(map(_without_name, template.container.mounts))
+    return (
+        replace(template, container_spec=replace(template.container, mounts=mounts)) if mounts else template
+    )
+
+
+def _without_name(mount: Mount) -> Mount:
+    options = mount.volume_options or VolumeOptions()
+    labels = {key: value for key, value in options.labels.items() if key != ANONYMOUS_LABEL}
+    source = "" if ANONYMOUS_LABEL in options.labels else mount.source
+    return mount if source else replace(mount, source="", volume_options=replace(options, labels=labels))

@@ -1,0 +1,122 @@
+"""Which node has a slot's data: its own volumes, those it shares, or those it takes over."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels.volumes import AUTO, NONE
+from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, owners
+from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes, user_of, volume_mounts
+from swarmpy.state.snapshot import ClusterState
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """The node that has a slot's data, and the slot's volumes there."""
+
+    node_id: str
+    volumes: tuple[Volume, ...]
+    elsewhere: tuple[Volume, ...] = ()
+    """The slot's volumes that only other nodes have."""
+    rivals: tuple[Volume, ...] = ()
+    """The copies of one of its volumes, if nothing tells which is the current one."""
+
+
+def find_home(state: ClusterState, task: Task, service: Service | None = None) -> Home | None:
+    """Return where the data of a replicated task's slot is, or None if it has none on any node.
+
+    Volumes that are spread over nodes, as after an import, count for the node with most, then the newest.
+    `service` is for a spec that is not stored yet.
+    """
+    service, user = service or state.services.get(task.service_id), user_of(task)
+    sources: dict[str, list[Volume]] = {}
+    for volume in state.volumes_of(user):
+        if user in volume.users and keeps_data_of(state, task, volume):
+            sources.setdefault(volume.name, []).append(volume)
+    for name, requested in task_volumes(state, task, "", service).items():
+        if name in sources and requested.writable:
+            continue
+        shared = _owners_copies(state, service, task, requested)
+        if copies := shared or sources.get(name) or _inherited(state, service, task, name):
+            sources[name] = copies
+    by_node: dict[str, list[Volume]] = {}
+    for volume in (item for copies in sources.values() for item in copies):
+        by_node.setdefault(volume.node_id, []).append(volume)
+
+    def rank(node_id: str) -> tuple[int, int, int, str]:
+        volumes = by_node[node_id]
+        own = sum(user in item.users for item in volumes)
+        return own, len(volumes), max(item.created_at for item in volumes), node_id
+
+    if not by_node:
+        return None
+    best = max(by_node, key=rank)
+    absent = (copies[0] for copies in sources.values() if all(item.node_id != best for item in copies))
+    undecided = (copies for copies in sources.values() if len(copies) > 1 and not _in_use(state, copies))
+    return Home(best, tuple(by_node[best]), tuple(absent), tuple(next(undecided, ())))
+
+
+def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
+    """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
+    tied = volume_mounts(task.template) and affinity_of(state, service) != NONE
+    return home.node_id if tied and (home := find_home(state, task)) is not None else ""
+
+
+def keeps_data_of(state: ClusterState, task: Task, volume: Volume) -> bool:
+    """Return whether the task mounts the volume as node-local storage."""
+    requested = task_volumes(state, task, volume.node_id).get(volume.name)
+    return requested is not None and is_local(requested) and is_local(volume)
+
+
+def allows(state: ClusterState, task: Task, node_id: str) -> bool:
+    """Return whether the task's constraints allow the node. They allow one that was removed."""
+    node = state.nodes.get(node_id)
+    return node is None or constraints.node_matches(task.view.placement.constraints, node)
+
+
+def _in_use(state: ClusterState, copies: list[Volume]) -> bool:
+    return any(state.service_named(user.service) for item in copies for user in item.users)
+
+
+def _owners_copies(
+    state: ClusterState, service: Service | None, task: Task, requested: NamedVolume
+) -> list[Volume]:
+    """Return the copies of the volume that its single writers use. Constraints that exclude such a node ask
+    for a volume of the task's own.
+    """
+    names = {owner.name for owner in owners(state, service, requested)}
+    copies = [
+        item for item in state.volumes_named(requested.name)
+        if any(user.service in names for user in item.users) and allows(state, task, item.node_id)
+    ]  # fmt: skip
+    return _first_slots(copies)
+
+
+def _inherited(state: ClusterState, service: Service | None, task: Task, name: str) -> list[Volume]:
+    """Return the existing data for a slot that has never used the volume: imports, else copies that other
+    services use, else those that a survey found. A name that all slots share goes to the first slot only,
+    so that the others still spread.
+    """
+    if task.slot_key != 1 and name in task_volumes(state, replace(task, slot=task.slot + 1), "", service):
+        return []
+    alone = service is not None and has_one_replica(service)
+    copies = [item for item in state.volumes_named(name) if keeps_data_of(state, task, item)]
+    used = [item for item in copies if item.users]
+    if not alone and any(user.service == task.service_name for item in used for user in item.users):
+        used = []
+    if affinity_of(state, service) == AUTO:
+        used = [item for item in used if allows(state, task, item.node_id) or not _in_use(state, [item])]
+    elif len(_first_slots(used)) > 1:
+        used = []
+    found = [item for item in copies if item.found]
+    choice = [item for item in copies if item.unclaimed] or _first_slots(used) or found
+    return [item for item in choice if allows(state, task, item.node_id)] or choice
+
+
+def _first_slots(copies: list[Volume]) -> list[Volume]:
+    """Prefer the copies of first slots, because the others may have been scaled away."""
+    return [item for item in copies if any(user.slot == 1 for user in item.users)] or copies

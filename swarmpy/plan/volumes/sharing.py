@@ -1,0 +1,44 @@
+"""Services that share single-writer volumes, and so belong on one node before any has data there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan.volumes.affinity import owners, sharers
+from swarmpy.state.snapshot import ClusterState
+
+
+def partners(state: ClusterState, service: Service) -> Iterator[tuple[str, Service]]:
+    """Yield (volume name, other service) for each single-writer volume that the two share."""
+    for name in sorted({mount.source for mount in service.view.task_template.container.mounts}):
+        mounts = sharers(state.services).get(name, [])
+        for own in (volume for item, volume in mounts if item.id == service.id):
+            writers = {owner.id for owner in owners(state, service, own)}
+            for other, volume in mounts:
+                if other.id in writers or any(item.id == service.id for item in owners(state, other, volume)):
+                    yield name, other
+
+
+def sharing_group(state: ClusterState, service: Service) -> list[Service]:
+    """Return the service, then its partners, then theirs, and so on."""
+    group, seen = [service], {service.id}
+    for member in group:
+        for _, other in partners(state, member):
+            if other.id not in seen:
+                seen.add(other.id)
+                group.append(other)
+    return group
+
+
+def is_same_program(one: Task, other: Task) -> bool:
+    """Return whether two tasks run the same program on the same mounts, as after renaming a service."""
+
+    def identity(task: Task) -> object:
+        spec = task.view.container
+        repository, _, tag = spec.image.partition("@")[0].rpartition(":")
+        image = repository if repository and "/" not in tag else spec.image.partition("@")[0]
+        mounts = {(mount.source, mount.target) for mount in spec.mounts if not mount.read_only}
+        return image, spec.command, spec.args, sorted(spec.env), mounts
+
+    return identity(one) == identity(other)

@@ -1,0 +1,95 @@
+"""What a task can wait for because of its volumes, and the commands that end each wait."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Task, Volume
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.state.snapshot import ClusterState
+
+ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
+GIVE_UP = f"set --volume-affinity preferred {ELSEWHERE}"
+MAX_LISTED = 5
+"""Nodes or services named in one message."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """What a task is waiting for, and what the user can do about it. Without a remedy it ends by itself."""
+
+    text: str
+    """Begins with "volume", and has no colon."""
+    remedy: str = ""
+
+    @property
+    def reason(self) -> str:
+        """The task's pending reason."""
+        return f"waiting for {self.text}: {self.remedy}" if self.remedy else f"waiting for {self.text}"
+
+
+def is_blocked(task: Task) -> bool:
+    """Return whether the task's pending reason is a wait for a volume that does not end by itself."""
+    is_pending = task.status.state == TaskState.PENDING and task.desired <= TaskState.RUNNING
+    return is_pending and task.status.err.startswith("waiting for volume ") and ": " in task.status.err
+
+
+def listed(names: Iterable[str]) -> str:
+    """Join the first few names in sorted order, and count the rest."""
+    ordered = sorted(names)
+    rest = len(ordered) - MAX_LISTED
+    return ", ".join(ordered[:MAX_LISTED]) + (f" and {rest} more" if rest > 0 else "")
+
+
+def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
+    """Name volumes and their node."""
+    return f"volume {', '.join(sorted(names))} on node {node_name(state, node_id)}"
+
+
+def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
+    """Return the wait for volumes on a node that is down or was removed."""
+    exists, node = node_id in state.nodes, node_name(state, node_id)
+    others = [item for item in state.volumes_named(names[0]) if item.node_id != node_id and not item.users]
+    remedies = ["start the node"] if exists else []
+    if others:
+        older = node_name(state, max(others, key=lambda item: (item.updated_at, item.id)).node_id)
+        remedies.append(f"go back to an older copy with 'swarmpy volume use --node {older} {names[0]}'")
+    remedies += [
+        "import a backup on another node with 'swarmpy volume import'",
+        f"start empty with 'swarmpy volume rm --force --node {node} {' '.join(names)}'",
+    ]
+    which = "is down" if exists else "was removed"
+    return Wait(f"{located(state, names, node_id)}, which {which}", ", ".join(remedies))
+
+
+def for_survey(state: ClusterState, name: str, *, all_nodes: bool) -> Wait:
+    """Return the wait for the nodes to say which has a volume. `all_nodes` includes those that are down."""
+    states = {NodeState.UNKNOWN, NodeState.DISCONNECTED, *([NodeState.DOWN] if all_nodes else [])}
+    silent = [node.hostname for node in state.nodes if node.status.state in states]
+    if not silent:
+        return Wait(f"volume {name}, which the nodes are being asked for")
+    return Wait(
+        f"volume {name}, which may be on node {listed(silent)}",
+        "start that node, remove it with 'swarmpy node rm', or choose a copy with "
+        f"'swarmpy volume use --node NODE {name}'",
+    )
+
+
+def for_choice(state: ClusterState, copies: Sequence[Volume]) -> Wait:
+    """Return the wait for the user to say which of several copies is the current one."""
+    nodes, name = listed(node_name(state, item.node_id) for item in copies), copies[0].name
+    return Wait(
+        f"volume {name}, which exists on several nodes ({nodes})",
+        f"choose the current copy with 'swarmpy volume use --node NODE {name}'",
+    )
+
+
+def for_reunion(state: ClusterState, where: str, node_id: str, name: str, other_node_id: str) -> Wait:
+    """Return the wait for a task's volume `name` to join those at `where`, on the node `node_id`."""
+    source, target = node_name(state, other_node_id), node_name(state, node_id)
+    return Wait(
+        f"{where} and {located(state, [name], other_node_id)} to be on one node",
+        f"run 'swarmpy volume move --node {source} {name} --to {target}', or {GIVE_UP}",
+    )

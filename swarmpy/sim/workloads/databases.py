@@ -1,0 +1,111 @@
+"""An operator who changes databases at random, and never asks for their data to be given up."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from swarmpy.api.volumes.moves import VolumeMoves
+from swarmpy.api.volumes.operations import VolumeOperations
+from swarmpy.model.commands import CreateService, RemoveService, UpdateNode, UpdateService
+from swarmpy.model.ids import random_id
+from swarmpy.model.objects import Service
+from swarmpy.ports import ControlPlane
+from swarmpy.state.snapshot import ClusterState
+
+APPLICATIONS: dict[str, tuple[list[dict[str, Any]], int]] = {
+    "db": ([{"Source": "data", "Target": "/data"}, {"Source": "wal", "Target": "/wal"}], 1),
+    "shards": ([{"Source": "shard-{{.Task.Slot}}", "Target": "/data"}], 3),
+    "anonymous": ([{"Target": "/data"}], 2),
+    "reader": ([{"Source": "data", "Target": "/data", "ReadOnly": True}], 2),
+}
+"""The mounts and the most replicas of each application, which is also the name of its image."""
+
+Operation = Callable[[ControlPlane, ClusterState], Awaitable[None]]
+
+
+def services_of(state: ClusterState, application: str) -> list[Service]:
+    """Return the services that run an application. There are two in the middle of a rename."""
+    return [item for item in state.services if item.name.partition("-")[0] == application]
+
+
+async def _ignore(_event: dict[str, Any]) -> None:
+    """Drop a progress event."""
+
+
+class DatabaseOperator:
+    """Each operation raises ClusterError if it is refused or the cluster is unavailable."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
+        self.operations: list[Operation] = [
+            self.deploy, self.deploy, self.rename, self.remove_service, self.set_availability,
+            self.set_availability, self.move, self.remove_volume,
+        ]  # fmt: skip
+
+    def _new_id(self) -> str:
+        return random_id(self._rng.randbytes)
+
+    def _spec(self, name: str, replicas: int) -> str:
+        application, rng = name.partition("-")[0], self._rng
+        container = {"Image": f"{application}:{rng.randint(1, 3)}", "Mounts": APPLICATIONS[application][0]}
+        return json.dumps({
+            "Name": name,
+            "TaskTemplate": {"ContainerSpec": container},
+            "Mode": {"Replicated": {"Replicas": replicas}},
+            "UpdateConfig": {"Order": rng.choice(("stop-first", "start-first"))},
+        })  # fmt: skip
+
+    async def deploy(self, control: ControlPlane, state: ClusterState, application: str = "") -> None:
+        """Create, update or scale an application, or give `application` all its replicas."""
+        chosen = application or self._rng.choice(sorted(APPLICATIONS))
+        most = APPLICATIONS[chosen][1]
+        replicas = most if application else self._rng.choice([most, *range(most + 1)])
+        if not (found := services_of(state, chosen)):
+            await control.submit(CreateService(id=self._new_id(), spec=self._spec(chosen, replicas)))
+            return
+        service, *renamed = found
+        for other in renamed:
+            await control.submit(RemoveService(service=other.id))
+        spec = self._spec(service.name, replicas)
+        await control.submit(UpdateService(service=service.id, version=service.version, spec=spec))
+
+    async def rename(self, control: ControlPlane, state: ClusterState) -> None:
+        """Create a service under another name, and then perhaps remove the old one."""
+        application = self._rng.choice(("db", "shards"))
+        spec = self._spec(f"{application}-{self._rng.randrange(3)}", APPLICATIONS[application][1])
+        await control.submit(CreateService(id=self._new_id(), spec=spec))
+        for old in services_of(state, application) if self._rng.random() < 0.7 else ():
+            await control.submit(RemoveService(service=old.id))
+
+    async def remove_service(self, control: ControlPlane, state: ClusterState) -> None:
+        """Remove an application's service. Its data stays for the next deployment."""
+        for service in services_of(state, self._rng.choice(sorted(APPLICATIONS))):
+            await control.submit(RemoveService(service=service.id))
+
+    async def set_availability(self, control: ControlPlane, state: ClusterState, *, to: str = "") -> None:
+        """Drain, pause or activate a node, or set all nodes `to` an availability."""
+        for node in state.nodes if to else [self._rng.choice(list(state.nodes))]:
+            chosen = (
+                self._rng.choice(("drain", "drain", "pause")) if node.view.availability == "active" else ""
+            )
+            spec = json.dumps(json.loads(node.spec) | {"Availability": to or chosen or "active"})
+            await control.submit(UpdateNode(node=node.id, version=node.version, spec=spec))
+
+    async def move(self, control: ControlPlane, state: ClusterState) -> None:
+        """Move a volume that is in use to any node."""
+        if volumes := [item for item in state.volumes if item.users and item.node_id in state.nodes]:
+            volume, target = self._rng.choice(volumes), self._rng.choice(list(state.nodes))
+            await VolumeMoves(control, self._new_id, _ignore).move(
+                volume.name, state.nodes[volume.node_id], target
+            )
+
+    async def remove_volume(self, control: ControlPlane, state: ClusterState) -> None:
+        """Try to remove any volume, without --force."""
+        if volumes := [item for item in state.volumes if item.node_id in state.nodes]:
+            volume = self._rng.choice(volumes)
+            await VolumeOperations(control, self._new_id, _ignore).remove(
+                volume.name, state.nodes[volume.node_id]
+            )

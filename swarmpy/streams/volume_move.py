@@ -1,0 +1,172 @@
+"""The steps of a volume move, as the leader runs them, or the API while a manager runs 0.2.0.
+
+The source is only read, and one Raft entry hands its tasks to the target. Until then, any failure leaves the
+data where it was.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.model.commands import ReleaseVolume
+from swarmpy.model.errors import AlreadyExists, ClusterError, NotFound, Unavailable, Unimplemented
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import MovePhase, Node, VolumeMove
+from swarmpy.model.streams import volumes as vs
+from swarmpy.plan.volumes.copies import is_superseded, occupied_message
+from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.volume_copy import OpenStream, VolumeCopy, expect, find_volumes, open_copy
+from swarmpy.streams.volume_lease import Control, Lease
+
+logger = logging.getLogger(__name__)
+
+REPORT_INTERVAL = 1.0
+"""Seconds between reports of the byte count. On the leader, each is a Raft entry."""
+START_TIMEOUT = 60.0
+"""Seconds that a move waits for the tasks to run on the target."""
+
+
+class Move:
+    """One attempt to move the volume `name`, and all others that its tasks use. `report` gets the progress,
+    and can end the attempt by raising ClusterError.
+    """
+
+    def __init__(
+        self,
+        control: Control,
+        open_stream: OpenStream,
+        move: VolumeMove,
+        report: Callable[[VolumeMove], Awaitable[object]],
+    ) -> None:
+        self._control, self._open_stream, self._report = control, open_stream, report
+        self.status = move
+        self._copied: dict[str, int] = {}
+
+    async def run(self, name: str, source_id: str, holder: str) -> None:
+        """Carry the move out. Raises ClusterError."""
+        state = await self._control.read_state()
+        check_move(state, name, source_id, self.status.target)
+        if source_id not in state.nodes:
+            raise NotFound(f"node {source_id} not found")
+        source, target = state.nodes[source_id], state.nodes[self.status.target]
+        names = volumes_moving_with(state, name, source_id)
+        reason = f"a move from node {source.hostname} to {target.hostname}"
+        lease = Lease(self._control, holder, names, [source, target], reason)
+        async with AsyncExitStack() as stack:
+            copies = await self._open_copies(stack, state, names, source, target)
+            await self._enter("copying")
+            reporter = asyncio.create_task(self._report_counts(), name="move-progress")
+            stack.callback(reporter.cancel)
+            for copy in copies:
+                await copy.precopy()
+            await self._enter("stopping")
+            await stack.enter_async_context(lease.held())
+            await self._enter("finishing")
+            for copy in copies:
+                await copy.finish()
+            self._check_still_superseded(state, await self._control.read_state(), names)
+            await self._enter("committing")
+            await lease.confirm()
+            for copy in copies:
+                await copy.commit()
+            await self._mark(names, source, target)
+            await self._control.submit(ReleaseVolume(
+                names=names, node_id=source.id, holder=holder, moved_to=target.id, move=self.status.id
+            ))  # fmt: skip
+
+    async def _open_copies(
+        self, stack: AsyncExitStack, state: ClusterState, names: tuple[str, ...], source: Node, target: Node
+    ) -> list[VolumeCopy]:
+        """Have the target make its checks, before any task is stopped."""
+        copies, occupied, total = [], [], 0
+        for name in names:
+            if not (found := await find_volumes(self._open_stream, source, name, sizes=True)):
+                raise NotFound(f"volume {name} not found on node {source.hostname}")
+            total += found[0].size or 0
+            overwrite = self.status.overwrite or is_superseded(state, state.volume_on(name, target.id))
+            progress = partial(self._copied.__setitem__, name)
+            opening = open_copy(
+                self._open_stream, source, target, found[0], overwrite=overwrite, progress=progress
+            )
+            try:
+                copies.append(await stack.enter_async_context(opening))
+            except AlreadyExists:
+                occupied.append(name)
+        if occupied:
+            draining = not self.status.requested
+            raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
+        self.status = replace(self.status, total=total)
+        return copies
+
+    def _check_still_superseded(
+        self, before: ClusterState, now: ClusterState, names: tuple[str, ...]
+    ) -> None:
+        """The target's old copy may have come into use during the first pass."""
+        for name in () if self.status.overwrite else names:
+            was, still = (
+                is_superseded(one, one.volume_on(name, self.status.target)) for one in (before, now)
+            )
+            if was and not still:
+                raise AlreadyExists(occupied_message(now, [name], self.status.target, draining=False))
+
+    async def _enter(self, phase: MovePhase) -> None:
+        self._copied.clear()
+        self.status = replace(self.status, phase=phase, copied=0)
+        await self._report(self.status)
+
+    async def _report_counts(self) -> None:
+        while True:
+            await asyncio.sleep(REPORT_INTERVAL)
+            if (copied := sum(self._copied.values())) > self.status.copied:
+                self.status = replace(self.status, copied=copied)
+                with suppress(ClusterError):  # the next phase fails for the same reason
+                    await self._report(self.status)
+
+    async def _mark(self, names: tuple[str, ...], source: Node, target: Node) -> None:
+        """Note the move on both nodes, in case the cluster is restored from an earlier backup. If the move
+        fails after all, the next task on the source marks its volumes again.
+        """
+        state, writes = await self._control.read_state(), []
+        for volume in filter(None, (state.volume_on(name, source.id) for name in names)):
+            arrived = vs.Mark(at=state.at, node=target.id, users=volume.users)
+            left = replace(arrived, node=source.id, moved_to=target.id, moved_to_name=target.hostname)
+            writes += [
+                self._write_mark(source, volume.name, left),
+                self._write_mark(target, volume.name, arrived),
+            ]
+        await asyncio.gather(*writes)
+
+    async def _write_mark(self, node: Node, name: str, mark: vs.Mark) -> None:
+        params = msgspec.to_builtins(vs.MarkParams(name=name, mark=mark))
+        try:
+            with suppress(Unimplemented):  # a node on 0.2.0
+                async with self._open_stream(node, vs.MARK, params) as stream:
+                    await expect(stream, "end")
+        except ClusterError as error:  # a full disk must not keep a volume from leaving it
+            logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)
+
+
+def running_slots(state: ClusterState, names: tuple[str, ...], node_id: str) -> list[str]:
+    """Return SERVICE.SLOT for each running task that mounts one of the node's volumes."""
+    tasks = (task for name in names for task in tasks_using(state, name, node_id))
+    return sorted({task.name.rpartition(".")[0] for task in tasks if task.status.state is TaskState.RUNNING})
+
+
+async def wait_running(control: Control, names: tuple[str, ...], node_id: str, count: int) -> bool:
+    """Return whether `count` tasks run on the node's volumes within `START_TIMEOUT`."""
+    with suppress(TimeoutError, Unavailable):
+        async with asyncio.timeout(START_TIMEOUT):
+            state = await control.read_state()
+            while len(running_slots(state, names, node_id)) < count:
+                state = await control.wait_changed(state.version, timeout=START_TIMEOUT)
+            return True
+    return False

@@ -1,0 +1,304 @@
+"""The affinity `auto`: a single-writer volume is never missing, outdated or written by two tasks."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.render import service_status
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.plan import stack as stacks
+from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.types import EMPTY_PLAN
+from swarmpy.plan.volumes.copies import is_superseded
+from tests.plan.harness import make_node, spec
+from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
+
+START_FIRST = {"UpdateConfig": {"Order": "start-first"}}
+READ_ONLY = mount() | {"ReadOnly": True}
+PER_SLOT = mount("data-{{.Task.Slot}}")
+
+
+@pytest.fixture
+def cluster():
+    return VolumeHarness(new=True)
+
+
+def on(node: str) -> dict:
+    return {"Placement": {"Constraints": [f"node.hostname=={node}"]}}
+
+
+def reason(cluster, name="db") -> str:
+    return cluster.slots(name)[0].status.err
+
+
+def drain(cluster, node: str) -> tuple[str, ...]:
+    stored = cluster.state.nodes[f"node-{node}"]
+    return cluster.submit(
+        c.UpdateNode(node=stored.id, version=stored.version, spec='{"Availability":"drain"}')
+    )
+
+
+@pytest.mark.parametrize(
+    ("replicas", "volume", "waits"),
+    [
+        (1, mount(), True),
+        (2, PER_SLOT, True),
+        (2, mount(""), True),
+        (2, mount(), False),
+        (1, READ_ONLY, False),
+        (1, mount(type="nfs", o="addr=192.0.2.9", device=":/db"), False),
+    ],
+)
+def test_only_a_single_writer_waits_for_its_node(cluster, replicas, volume, waits):
+    cluster.deploy(stateful(replicas=replicas, mounts=[volume]))
+    homes = cluster.where()
+    cluster.set_node(homes[0], state=NodeState.DOWN)
+    cluster.settle()
+    assert len(cluster.where()) == replicas - waits
+    status = service_status(cluster.state, cluster.state.service_named("db"))
+    assert ["volume rm --force --node" in text for text in status.get("VolumeWaits", ())] == [True] * waits
+    cluster.set_node(homes[0], state=NodeState.READY)
+    cluster.settle()
+    assert (cluster.where() == homes) == waits
+
+
+def test_default_survives_a_client_that_sends_no_labels(cluster):
+    cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec="{}"))
+    cluster.deploy(stateful())
+    cluster.set_node(cluster.where()[0], state=NodeState.DOWN)
+    cluster.settle()
+    assert cluster.where() == []
+
+
+def test_auto_needs_every_manager():
+    cluster = VolumeHarness(make_node("m1", role=Role.MANAGER, swarmpy_version="0.2.0"))
+    default = json.dumps({"Labels": {"io.swarmpy.volume-affinity": "auto"}})
+    with pytest.raises(FailedPrecondition, match=r"0\.3\.0 or later on every manager"):
+        cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec=default))
+    with pytest.raises(FailedPrecondition, match=r"0\.3\.0 or later on every manager"):
+        cluster.deploy(stateful(affinity="auto"))
+    cluster.remove_node("m1")
+    cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec=default))
+    assert cluster.state.cluster.feature_level == 2
+
+
+@pytest.mark.parametrize("replicas", [1, None])
+def test_next_task_waits_however_long_the_old_one_takes(cluster, replicas):
+    cluster.deploy(stateful(replicas=replicas, **START_FIRST))
+    old = cluster.slots()
+    cluster.update(old[0].service_id, stateful(replicas=replicas, image="app:2", **START_FIRST))
+    cluster.advance(3600)
+    assert [task.desired for task in cluster.slots() if task not in old] == [TaskState.READY] * len(old)
+    [warning] = cluster.deploy(stateful(replicas=replicas, image="app:3", **START_FIRST))
+    assert warning.startswith("the old task stops before the new one starts")
+
+
+def test_overlap_ends_when_the_affinity_changes_during_an_update(cluster):
+    cluster.deploy(stateful(affinity="preferred", **START_FIRST))
+    key = cluster.state.service_named("db").id
+    cluster.update(key, stateful(image="app:2", affinity="preferred", **START_FIRST))
+    assert len(cluster.slots()) == 2
+    cluster.update(key, stateful(image="app:2", **START_FIRST))
+    assert [task.view.container.image for task in cluster.slots()] == ["app:2"]
+
+
+def test_renamed_service_waits_for_the_old_one(cluster):
+    home = cluster.start_crowded(stateful())
+    [warning] = cluster.deploy(stateful("postgres", image="app:2"))
+    assert "while service db runs the same program" in warning
+    assert "swarmpy service rm db" in reason(cluster, "postgres")
+    cluster.remove(cluster.state.service_named("db").id)
+    assert reason(cluster, "postgres").endswith("db.1 is still stopping")
+    cluster.settle()
+    assert cluster.where("postgres") == [home]
+
+
+def test_constraints_that_exclude_another_services_copy_ask_for_a_new_one(cluster):
+    for node in ("w1", "w2"):
+        cluster.deploy(stateful(node, template=on(node)))
+        assert cluster.where(node) == [node]
+
+
+@pytest.mark.parametrize("order", ["together", "writer first", "reader first"])
+def test_readers_join_their_writer(cluster, order):
+    texts = [stateful(template=on("w2")), stateful("web", 3, image="web", mounts=[READ_ONLY])]
+    if order == "together":
+        planner, cluster.planner = cluster.planner, lambda now, state: EMPTY_PLAN
+        for text in reversed(texts):
+            cluster.create(text)
+        cluster.planner = planner
+    else:
+        for text in texts if order == "writer first" else reversed(texts):
+            cluster.deploy(text)
+    cluster.settle()
+    assert cluster.where("web") == ["w2"] * 3
+    assert (len(cluster.tasks()) == 4) == (order != "reader first")
+
+
+def test_writers_with_a_common_reader_are_placed_together(cluster):
+    planner, cluster.planner = cluster.planner, lambda now, state: EMPTY_PLAN
+    for name in ("aaa", "bb"):
+        cluster.create(stateful(name, mounts=[mount(name)]))
+    cluster.create(stateful("web", mounts=[mount(name) | {"ReadOnly": True} for name in ("aaa", "bb")]))
+    cluster.planner = planner
+    cluster.settle()
+    assert cluster.where("aaa") == cluster.where("bb") == cluster.where("web") != []
+
+
+def test_task_does_not_start_with_only_some_of_its_volumes(cluster):
+    for name, node in (("aaa", "w1"), ("bb", "w2")):
+        cluster.deploy(stateful(name, mounts=[mount(name)], template=on(node)))
+    [warning] = cluster.deploy(stateful(image="both", mounts=[mount("aaa"), mount("bb")]))
+    assert "to be on one node: run 'swarmpy volume move" in warning
+    assert reason(cluster) in warning
+
+
+def test_drain_takes_the_volume_along_and_stops_the_task_only_for_the_hold(cluster):
+    cluster.deploy(stateful())
+    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY]))
+    for _ in range(4):
+        [home] = cluster.where()
+        assert drain(cluster, home)[0].startswith("volume data moves to another node")
+        cluster.advance(3600)
+        assert cluster.where() == cluster.where("web") == [home]
+        assert not departures(cluster.state, cluster.state.nodes[f"node-{home}"])[-1].left
+        assert [cluster.finish_move()] == cluster.where() == cluster.where("web")
+        assert is_superseded(cluster.state, cluster.state.volume_on("data", f"node-{home}"))
+        cluster.set_node(home, availability="active")
+
+
+def test_move_is_dropped_when_the_drain_is_undone(cluster):
+    cluster.deploy(stateful())
+    [task] = cluster.slots()
+    drain(cluster, cluster.where()[0])
+    cluster.set_node(cluster.where()[0], availability="active")
+    assert (cluster.state.moving_volumes(), cluster.slots()) == ([], [task])
+
+
+def test_failed_move_is_retried_elsewhere_while_the_task_runs(cluster):
+    cluster.deploy(stateful())
+    [home], targets = cluster.where(), []
+    drain(cluster, home)
+    for _ in range(3):
+        [volume] = cluster.state.moving_volumes()
+        targets.append(volume.move.target)
+        cluster.submit(c.ReportMove(move=replace(volume.move, phase="failed", error="no space")))
+        last = departures(cluster.state, cluster.state.nodes[f"node-{home}"])[-1]
+        cluster.advance(10)
+    assert (targets[0] == targets[2] != targets[1], last.error, cluster.where()) == (True, "no space", [home])
+
+
+def test_drain_without_a_target_stops_the_task_and_moves_it_once_there_is_one(cluster):
+    cluster.deploy(stateful(template={"Placement": {"Constraints": ["node.labels.db==yes"]}}))
+    cluster.set_node("w1", labels={"db": "yes"})
+    cluster.settle()
+    cluster.set_node("w1", availability="drain")
+    cluster.settle()
+    assert "which is drained" in reason(cluster)
+    cluster.set_node("w2", labels={"db": "yes"})
+    assert [cluster.finish_move()] == cluster.where() == ["w2"]
+
+
+def test_new_constraint_moves_the_volume(cluster):
+    cluster.deploy(stateful())
+    target = other_than(cluster.where()[0])
+    [warning] = cluster.deploy(stateful(template=on(target)))
+    assert warning.startswith("volume data moves with db.1")
+    assert [cluster.finish_move()] == cluster.where() == [target]
+
+
+def test_old_copy_is_used_only_on_request_and_is_precious_once_the_new_one_is_lost(cluster):
+    cluster.deploy(stateful())
+    [first] = cluster.where()
+    drain(cluster, first)
+    second = cluster.finish_move()
+    cluster.set_node(first, availability="active")
+    cluster.set_node(second, state=NodeState.DOWN)
+    cluster.settle()
+    assert f"'swarmpy volume use --node {first} data'" in reason(cluster)
+    assert not is_superseded(cluster.state, cluster.state.volume_on("data", f"node-{first}"))
+    before = cluster.state
+    cluster.submit(c.ForgetVolume(name="data", node_id=f"node-{second}"))
+    cluster.settle()
+    assert cluster.where() not in ([], [first])
+    assert cluster.state.volume_on("data", f"node-{first}").left_by
+    cluster.state = before
+    cluster.submit(c.RecordVolume(name="data", node_id=f"node-{first}"))
+    cluster.settle()
+    assert cluster.where() == [first]
+
+
+def test_requested_move_can_be_joined_and_cancelled(cluster):
+    cluster.deploy(stateful(template=on("w1")))
+    cluster.deploy(stateful())
+    request = c.MoveVolume(id="m", name="data", node_id="node-w1", target="node-w2")
+    cluster.submit(request)
+    cluster.submit(replace(request, id="again"))
+    with pytest.raises(FailedPrecondition, match="is being moved to node w2"):
+        cluster.submit(replace(request, target="node-w3"))
+    [volume] = cluster.state.moving_volumes()
+    cluster.submit(c.CancelMove(name="data"))
+    with pytest.raises(FailedPrecondition, match="cancelled"):
+        cluster.submit(c.ReportMove(move=volume.move))
+    assert (volume.move.id, cluster.state.moving_volumes()) == ("m", [])
+
+
+def test_anonymous_volume_keeps_its_name_and_restarts_nothing(cluster):
+    [notice] = cluster.deploy(stateful(replicas=2, mounts=[mount("")]))
+    assert notice.startswith("each replica keeps its anonymous volume at /0")
+    names = {volume.name for volume in cluster.state.volumes}
+    assert cluster.deploy(stateful(replicas=2, mounts=[mount("")], image="app:2")) == ()
+    tasks = cluster.slots()
+    cluster.deploy(
+        stateful(replicas=2, mounts=[mount("")], image="app:2", template={"Placement": {"MaxReplicas": 5}})
+    )
+    assert (cluster.slots(), {volume.name for volume in cluster.state.volumes}, len(names)) == (
+        tasks,
+        names,
+        2,
+    )
+
+
+def test_loss_of_an_anonymous_volume_is_announced_without_auto(cluster):
+    assert cluster.deploy(stateful(mounts=[mount("")], affinity="preferred")) == ()
+    [warning] = cluster.deploy(stateful(mounts=[mount("")], affinity="preferred", image="app:2"))
+    assert "is lost when its task is replaced" in warning
+
+
+def test_changes_that_ask_for_an_empty_volume_say_so(cluster):
+    cluster.deploy(stateful())
+    [warning] = cluster.deploy(stateful(mounts=[mount("next")]))
+    assert warning.startswith("volume next takes the place of data")
+    [warning] = cluster.deploy(stateful(replicas=2, mounts=[mount("next")]))
+    assert warning.startswith("volume next is not replicated")
+
+
+def test_scaling_down_keeps_the_first_slot(cluster):
+    home = cluster.start_crowded(stateful())
+    for replicas in (3, 2, 1):
+        cluster.deploy(stateful(replicas=replicas))
+        cluster.deploy(spec("load", replicas, template=on(home)))
+    assert cluster.where() == [home]
+
+
+def test_stack_does_not_leave_a_renamed_service_on_the_volume(cluster):
+    def deploy(name: str, image: str, **options) -> list[str]:
+        text = json.loads(stateful(name, image=image)) | {"Labels": {"com.docker.stack.namespace": "app"}}
+        steps = stacks.plan(
+            cluster.now,
+            cluster.state,
+            stacks.Stack("app", services=((json.dumps(text), ""),), **options),
+            name,
+        )
+        for step in steps:
+            cluster.submit(step.command)
+        cluster.settle()
+        return cluster.where(name)
+
+    home = deploy("app_db", "postgres")
+    with pytest.raises(stacks.StackError, match=r"together with service app_db, .* add --prune"):
+        deploy("app_pg", "pgvector")
+    assert deploy("app_pg", "pgvector", prune=True) == home != []

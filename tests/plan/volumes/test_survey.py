@@ -1,0 +1,140 @@
+"""Volumes that only the nodes know of: made by users, on a node that rejoined, or newer than a backup."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import VolumeUser
+from swarmpy.model.streams.volumes import LocalVolume, Mark
+from swarmpy.plan.volumes import survey
+from swarmpy.state.changes import Put
+from tests.plan.harness import make_node
+from tests.plan.volumes.harness import VolumeHarness, mount, stateful
+
+DATA, EMPTY = LocalVolume(name="data"), LocalVolume(name="data", empty=True)
+DB = (VolumeUser("db", 1),)
+
+
+@pytest.fixture
+def cluster():
+    return VolumeHarness(new=True)
+
+
+def external() -> str:
+    return json.dumps(json.loads(stateful()) | {"Labels": {"com.docker.stack.namespace": "app"}})
+
+
+def marked(at: int, node: str, to: str = "") -> list[LocalVolume]:
+    mark = Mark(at=at, node=f"node-{node}", users=DB, moved_to=to and f"node-{to}", moved_to_name=to)
+    return [replace(DATA, mark=mark)]
+
+
+def reason(cluster) -> str:
+    return cluster.slots()[0].status.err
+
+
+@pytest.mark.parametrize("node", ["w1", "w2", "w3"])
+@pytest.mark.parametrize("volume", [DATA, EMPTY, replace(DATA, options={"o": "bind", "device": "/srv"})])
+def test_task_goes_to_the_node_that_has_its_external_volume(cluster, node, volume):
+    cluster.disks = {name: [EMPTY] for name in ("w1", "w2", "w3") if not volume.empty} | {node: [volume]}
+    cluster.deploy(external())
+    assert cluster.where() == [node]
+
+
+def test_external_volume_may_be_on_a_node_that_is_down(cluster):
+    cluster.disks["w1"] = [DATA]
+    cluster.set_node("w1", state=NodeState.DOWN)
+    cluster.deploy(external())
+    cluster.deploy(stateful("other", mounts=[mount("other")]))
+    assert "may be on node w1" in reason(cluster)
+    assert cluster.where("other")
+    cluster.set_node("w1", state=NodeState.READY)
+    cluster.settle()
+    assert cluster.where() == ["w1"]
+
+
+def test_several_copies_need_a_choice_or_a_constraint(cluster):
+    cluster.disks = {"w1": [DATA], "w2": [DATA]}
+    cluster.deploy(stateful())
+    assert "exists on several nodes (w1, w2)" in reason(cluster)
+    before = cluster.state
+    cluster.submit(c.RecordVolume(name="data", node_id="node-w2"))
+    cluster.settle()
+    assert cluster.where() == ["w2"]
+    cluster.state = before
+    cluster.deploy(stateful(template={"Placement": {"Constraints": ["node.hostname!=w2"]}}))
+    assert cluster.where() == ["w1"]
+
+
+def test_replicas_run_only_where_a_shared_volume_is_defined(cluster):
+    share = replace(DATA, options={"type": "nfs", "o": "addr=192.0.2.9", "device": ":/x"})
+    cluster.disks = {"w1": [share], "w3": [share]}
+    cluster.deploy(stateful(replicas=4))
+    assert sorted(cluster.where()) == ["w1", "w1", "w3", "w3"]
+    for node in ("w1", "w3"):
+        cluster.set_node(node, state=NodeState.DOWN)
+    cluster.settle()
+    assert "has a driver or options only on node w1, w3" in reason(cluster)
+    cluster.disks["w2"] = [share]
+    cluster.settle()
+    assert cluster.where() == ["w2"] * 4
+
+
+@pytest.mark.parametrize(("address", "follows"), [("192.0.2.1", True), ("192.0.2.99", False)])
+def test_task_follows_a_node_that_rejoined_but_not_its_clone(cluster, address, follows):
+    cluster.deploy(stateful())
+    [home] = cluster.where()
+    cluster.set_node(home, state=NodeState.DOWN)
+    again = make_node(home, feature_level=2)
+    cluster.disks[home] = marked(cluster.now, home)
+    cluster.put(Put(replace(again, id="node-again", status=replace(again.status, address=address))))
+    cluster.settle()
+    assert cluster.where() == ["again"] * follows
+
+
+def restored(cluster) -> int:
+    """Put the database on w1, and make that knowledge as old as after a restore. Return its time."""
+    cluster.deploy(stateful(template={"Placement": {"Constraints": ["node.hostname==w1"]}}))
+    cluster.deploy(stateful())
+    cluster.put(*(Put(replace(item, restored_from=cluster.now)) for item in cluster.state.volumes))
+    cluster.report(cluster.slots()[0], TaskState.FAILED)
+    assert not cluster.slots()[0].node_id
+    return cluster.now
+
+
+@pytest.mark.parametrize(
+    ("marks", "expected"),
+    [
+        ({"w1": (-5,)}, "w1"),
+        ({"w1": (-5,), "w2": (-9, "w1")}, "w1"),
+        ({"w1": (1, "w2"), "w2": (1,)}, "w2"),
+        ({"w1": (1, "w2"), "w2": (2, "w3"), "w3": (3,)}, "w3"),
+        ({"w1": (3,), "w2": (2, "w1")}, "w1"),
+        ({"w1": (-5,), "w3": (4,)}, "w3"),
+    ],
+)
+def test_marks_say_where_the_data_went_after_a_backup(cluster, marks, expected):
+    backup = restored(cluster)
+    cluster.disks = {node: marked(backup + at, node, *to) for node, (at, *to) in marks.items()}
+    cluster.settle()
+    assert cluster.where() == [expected]
+    assert not any(volume.restored_from for volume in cluster.state.volumes)
+
+
+@pytest.mark.parametrize("target", ["w2", "unknown"])
+def test_data_that_moved_to_a_lost_node_after_the_backup_is_waited_for(cluster, target):
+    cluster.disks["w1"] = marked(restored(cluster) + 1, "w1", target)
+    cluster.set_node("w2", state=NodeState.DOWN)
+    cluster.settle()
+    assert reason(cluster).startswith(f"waiting for volume data on node {target}, which")
+
+
+def test_nothing_starts_while_a_node_has_yet_to_reconnect(cluster):
+    restored(cluster)
+    cluster.set_node("w3", state=NodeState.UNKNOWN)
+    request = survey.next_survey(cluster.state)
+    cluster.submit(replace(request, volumes={"node-w1": (DATA,), "node-w2": ()}))
+    assert "may be on node w3" in reason(cluster)
