@@ -289,6 +289,11 @@ fetch_debian13_engine() {
     .venv/bin/python -m tests.engines --fetch || warn "the tests on Debian 13's Engine will be skipped"
 }
 
+fetch_stock_kernel() {
+    { has linux.uml && .venv/bin/python -m tests.qemu.stock_kernel; } || # both need Debian on x86-64
+        warn "the tests on Debian's kernel will be skipped"
+}
+
 if [ "${1:-}" = qemu ]; then
     install_or_fail missing_for_qemu "virtual machines"
     exit 0
@@ -301,6 +306,7 @@ if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant
 install_python
 if [ "${1:-}" = test ]; then install_traefik; fi
 if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
+if [ "${1:-}" = test ]; then fetch_stock_kernel; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true

@@ -20,6 +20,7 @@ import pytest
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
 from tests import engines, postgres
+from tests.qemu import stock_kernel
 from tests.uml import machine as uml
 
 TRAEFIK = Path(sys.prefix) / "traefik/bin/traefik"
@@ -86,8 +87,9 @@ def _postgres() -> str:
 
 
 def _qemu() -> str:
-    # It needs what User-mode Linux does: Debian's packages for x86-64, busybox and kmod.
-    return _uml() or _root() or missing_programs(**{"qemu-system-x86_64": "qemu-system-x86"})
+    if not stock_kernel.UNPACKED.is_dir():
+        return "needs Debian's kernel (`make test` downloads it on Debian for x86-64)"
+    return _root() or missing_programs(modprobe="kmod", **{"qemu-system-x86_64": "qemu-system-x86"})
 
 
 def _traefik() -> str:

@@ -26,31 +26,27 @@ sys.stdout.buffer.write(images.build_archive(preflight.find_busybox()))' | docke
 """
 TASK = f"""
 note() {{ echo "$1" >>/data/log; sync; }}
-served() {{ timeout 20 wget -qO- http://db/ >/dev/null 2>&1; }}
 stop() {{
     note signal
-    if served; then note routed; fi
     sleep {STOP_TIME}
+    ip -o address show eth0 | grep -q 10.0.2.15 || note offline
     note stopped
     exit 3
 }}
 trap stop USR1
 trap 'note SIGTERM' TERM
-httpd -p 80 -h /www
-until served; do sleep 1; done
 note serving
 while :; do sleep 1000 & wait; done
 """
-"""Logs its life to /srv/data/log. Its HTTP server stays up, so only the load balancer can refuse a request."""
+"""Logs its life to /srv/data/log, and whether the host's network went down before it had stopped."""
 
 
 def check(vm: Machine, tell: Callable[[str], None]) -> None:
     """Restart the units, reboot, and reboot with the daemon stopped."""
     vm.run(SETUP, deadline=600)
     _swarmpy(vm, "init", "--advertise-addr", "10.0.2.15", "--dispatcher-heartbeat", "60s")
-    _swarmpy(vm, "network", "create", "-d", "overlay", "back")
     _swarmpy(
-        vm, "service", "create", "-d", "--no-resolve-image", "--name", "db", "--network", "back",
+        vm, "service", "create", "-d", "--no-resolve-image", "--name", "db", "--network", "host",
         "--stop-signal", "SIGUSR1", "--stop-grace-period", "2m", "--restart-max-attempts", "1",
         "--mount", "type=bind,source=/srv/data,target=/data", "web:1", "sh", "-c", TASK,
     )  # fmt: skip
@@ -70,7 +66,7 @@ def check(vm: Machine, tell: Callable[[str], None]) -> None:
     tell("rebooting with the daemon stopped")
     vm.run(": >/srv/data/log && systemctl stop swarmpy")
     _reboot(vm, tell)
-    _expect_log(vm, "signal", "routed", "stopped", "serving")
+    _expect_log(vm, "signal", "stopped", "serving")
     assert "Failed" not in _swarmpy(vm, "service", "ps", "db")
 
 

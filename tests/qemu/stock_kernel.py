@@ -1,7 +1,7 @@
 """Runs a command on Debian's own kernel in QEMU, with the host's file system as the read-only root.
 
 It is for what User-mode Linux cannot do, such as nftables rules for IP. Unlike `python -m tests.qemu`, it builds
-no disk: it only unpacks the kernel's package into ~/.cache/swarmpy-kernel.
+no disk: `python -m tests.qemu.stock_kernel` only unpacks the kernel's package into ~/.cache/swarmpy-kernel.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.qemu.errors import MachineError
 from tests.qemu.image import ROOT, SUITE
 from tests.qemu.machine import EMULATOR, KERNEL_TUNING, PATH
 
-CACHE = Path.home() / ".cache" / "swarmpy-kernel"
+UNPACKED = Path.home() / ".cache" / "swarmpy-kernel" / SUITE
 _BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
 _INIT = """#!/busybox sh
 for module in {modules}; do /busybox insmod /$module; done
@@ -45,17 +45,16 @@ def run(
 ) -> str:
     """Load kernel modules, run the command in the project directory and return its output.
 
-    Raises MachineError unless it succeeds, or DownloadError.
+    Raises MachineError unless it succeeds.
     """
-    unpacked = _unpack()
-    [kernel] = unpacked.glob("boot/vmlinuz-*")
+    [kernel] = UNPACKED.glob("boot/vmlinuz-*")
     settings = {"HOME": "/run", "TMPDIR": "/run", "PYTHONDONTWRITEBYTECODE": "1", **environment}
     work = _WORK.format(
         path=PATH, root=shlex.quote(str(ROOT)), command=shlex.join(command), modules=shlex.join(modules),
         settings=shlex.join(f"{name}={value}" for name, value in settings.items()),
     )  # fmt: skip
     with tempfile.TemporaryDirectory(prefix="swarmpy-qemu-") as place:
-        initrd = _initrd(Path(place), unpacked, work)
+        initrd = _initrd(Path(place), work)
         line = [
             EMULATOR, "-accel", "tcg", "-cpu", "max,la57=off", "-m", "1024", "-nodefaults", "-display", "none",
             "-no-reboot", "-serial", "stdio", "-kernel", kernel, "-initrd", initrd, "-device", "virtio-rng-pci",
@@ -75,27 +74,10 @@ def run(
     return output
 
 
-def _unpack() -> Path:
-    """Return the directory with the kernel and its indexed modules."""
-    directory = CACHE / SUITE
-    if not directory.is_dir():
-        CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=CACHE) as place, debian.suite(SUITE) as suite:
-            root, package = Path(place, "root"), suite.dependency("linux-image-amd64")
-            subprocess.run(["dpkg-deb", "--extract", suite.download(package, Path(place)), root], check=True)
-            [modules] = root.glob("lib/modules/*")
-            for unused in (*modules.glob("kernel/drivers/*"), modules / "kernel/sound"):
-                if unused.name not in ("net", "virtio"):
-                    shutil.rmtree(unused)
-            subprocess.run(["depmod", "--basedir", root, modules.name], check=True)
-            root.rename(directory)
-    return directory
-
-
-def _initrd(place: Path, unpacked: Path, work: str) -> Path:
+def _initrd(place: Path, work: str) -> Path:
     """Pack busybox, the modules that mount the host's file system, and the scripts."""
-    [release] = unpacked.glob("lib/modules/*")
-    modprobe = [str(shutil.which("modprobe", path=PATH)), "--dirname", str(unpacked)]
+    [release] = UNPACKED.glob("lib/modules/*")
+    modprobe = [str(shutil.which("modprobe", path=PATH)), "--dirname", str(UNPACKED)]
     query = [*modprobe, "--set-version", release.name, "--show-depends", "--all", *_BOOT_MODULES]
     listed = subprocess.check_output(query, text=True).splitlines()
     modules = list(dict.fromkeys(Path(line.split()[1]) for line in listed if line.startswith("insmod ")))
@@ -112,3 +94,21 @@ def _initrd(place: Path, unpacked: Path, work: str) -> Path:
         (tree / name).chmod(0o755)
     subprocess.run(["sh", "-c", "ls | ./busybox cpio -o -H newc >../initrd"], cwd=tree, check=True)
     return place / "initrd"
+
+
+def _unpack() -> None:
+    """Download the kernel, and index the modules that a VM can use. Raises DownloadError."""
+    UNPACKED.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=UNPACKED.parent) as place, debian.suite(SUITE) as suite:
+        root, package = Path(place, "root"), suite.dependency("linux-image-amd64")
+        subprocess.run(["dpkg-deb", "--extract", suite.download(package, Path(place)), root], check=True)
+        [modules] = root.glob("lib/modules/*")
+        for unused in (*modules.glob("kernel/drivers/*"), modules / "kernel/sound"):
+            if unused.name not in ("net", "virtio"):
+                shutil.rmtree(unused)
+        subprocess.run(["depmod", "--basedir", root, modules.name], check=True)
+        root.rename(UNPACKED)
+
+
+if __name__ == "__main__" and not UNPACKED.is_dir():
+    _unpack()
