@@ -14,6 +14,7 @@ from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, NA
 
 _SECOND = 10**9
 _PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"
+_PLATFORMS_LABEL = f"{_PUSHED_LABEL}.platforms"
 _NODE_ID = re.compile(r"\s*node\.id\s*([=!]=)\s*(\S+)\s*", re.IGNORECASE)
 
 
@@ -60,7 +61,7 @@ def compose_service(key: str, spec: Json, definitions: Definitions, source: Sour
 def _process(container: Fields) -> Json:
     image = container.take("Image") or ""
     if dig(container.peek("Labels"), _PUSHED_LABEL) == "pushed" and "@sha256:" in image:
-        container.note("Image", _pushed_image_note(image))
+        container.note("Image", _pushed_image_note(image, dig(container.peek("Labels"), _PLATFORMS_LABEL)))
     return omit_empty(
         image=image,
         entrypoint=container.take("Command"),
@@ -77,9 +78,16 @@ def _process(container: Fields) -> Json:
     ) | compact(init=container.take("Init"))
 
 
-def _pushed_image_note(image: str) -> str:
+def _pushed_image_note(image: str, platforms: str | None) -> str:
     """How to copy a pushed image. The file keeps its ID and label, so that no other image is deployed."""
     name, _, image_id = image.partition("@sha256:")
+    if platforms:
+        return (
+            f"{shlex.quote(name)} is a pushed image, so another cluster refuses the stack until it has that "
+            f"image. For each PLATFORM=ID in the label {_PLATFORMS_LABEL}, on a node that runs it: "
+            f"'docker save -o image.tar {_PUSHED_REPOSITORY}:ID'. On a manager of the new cluster, load it, "
+            f"tag it with that name, and run 'swarmpy image push --platform PLATFORM {shlex.quote(name)}'"
+        )
     name, tag = shlex.quote(name), shlex.quote(f"{_PUSHED_REPOSITORY}:{image_id}")
     return (
         f"{name} is a pushed image, so another cluster refuses the stack until it has that image. On a node "
