@@ -74,8 +74,8 @@ def push(cluster: Cluster, node: str = "m1") -> str:
     image = images.Image(IMAGE, (layer.getvalue(),), ("postgres",), port=5432, settings=settings)
     with tempfile.NamedTemporaryFile(suffix=".tar") as archive:
         Path(archive.name).write_bytes(images.bundle([image]))
-        cluster.engine("load", "-i", archive.name, node=node)
-    cluster.engine("push", "-q", IMAGE, node=node)
+        cluster.engine("load", "-i", archive.name, node=node, seconds=300)
+    cluster.engine("push", "-q", IMAGE, node=node, seconds=300)
     return IMAGE
 
 

@@ -15,10 +15,11 @@ from tests.plan.harness import PlanHarness
 from tests.plan.orchestrator.test_jobs import submit
 
 
-@pytest.mark.parametrize("name", ["from-source", "hello", "traefik", "web-db"])
+@pytest.mark.parametrize("name", ["from-compose", "from-source", "hello", "traefik", "web-db"])
 def test_a_sample_is_admitted(name):
     path = Path(__file__).parents[1] / "deploy/stacks" / name / "compose.yaml"
-    found = compose.convert(compose.load([str(path)], environ={"GREETING_PASSWORD": "x"}), "s")
+    environ = {"GREETING_PASSWORD": "x", "POSTGRES_PASSWORD": "x"}
+    found = compose.convert(compose.load([str(path)], environ=environ), "s")
     assert found.warnings == []
     stage = PlanHarness()
     stage.create_ingress()

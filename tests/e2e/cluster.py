@@ -50,10 +50,10 @@ class Cluster:
         host = {"DOCKER_HOST": self.socket(node, "SWARMPY_HOST")}
         return _run(["docker", *args], self.variables | host, check, seconds, stdin)
 
-    def engine(self, *args: str, node: str, check: bool = True) -> CommandResult:
+    def engine(self, *args: str, node: str, check: bool = True, seconds: float = 45) -> CommandResult:
         """Run the docker CLI directly against a node's Engine."""
         host = {"DOCKER_HOST": self.socket(node, "ENGINE_HOST")}
-        return _run(["docker", *args], self.variables | host, check, 45)
+        return _run(["docker", *args], self.variables | host, check, seconds)
 
     def exec_on(self, node: str, *args: str, check: bool = True) -> CommandResult:
         """Run a program on a node."""
