@@ -146,9 +146,10 @@ def parse(text: str, name: str, context: Context) -> Node:
         if "nesting depth" in str(error.problem):  # libyaml looks ahead and can reach its own limit first
             raise ComposeError(f"{name}:{line}", _TOO_DEEP) from None
         problem = " ".join(filter(None, (error.problem, error.context)))
-        raise ComposeError(
-            f"{name}:{line}", f"invalid YAML: {problem}; check the quotes and indent with spaces"
-        ) from None
+        advice = "check the quotes and indent with spaces"
+        if "\xa0" in "".join(text.split("\n")[max(line - 2, 0) : line]):
+            advice = "replace the no-break space (U+00A0) in this line or the previous one with a space"
+        raise ComposeError(f"{name}:{line}", f"invalid YAML: {problem}; {advice}") from None
     except (yaml.YAMLError, ValueError):
         found = re.search(r"[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]", text)
         line = text.count("\n", 0, found.start() if found else 0) + 1

@@ -168,11 +168,12 @@ def _privileges(service: Section, spec: Json) -> Any:
 
 def _seccomp_profile(file: str) -> str:
     try:
-        text = json.dumps(json.loads(read_bytes(file, "", MAX_SECCOMP_BYTES)), separators=(",", ":"))
+        profile = json.loads(read_bytes(file, "", MAX_SECCOMP_BYTES))
+        text = json.dumps(profile, separators=(",", ":"), sort_keys=True)  # reformatting restarts nothing
     except ComposeError as error:
         raise _Conflict(error.text) from None
-    except (ValueError, RecursionError):
-        raise _Conflict(f"{file} is not JSON of at most {MAX_SECCOMP_BYTES >> 10} KiB") from None
+    except (ValueError, RecursionError) as error:
+        raise _Conflict(f"{file} is not JSON of at most {MAX_SECCOMP_BYTES >> 10} KiB: {error}") from None
     return base64.b64encode(text.encode()).decode()
 
 

@@ -5,6 +5,7 @@ The result uses long forms and absolute paths only, and is itself a valid Compos
 
 from __future__ import annotations
 
+import posixpath
 import re
 from dataclasses import dataclass, field
 from typing import Any
@@ -144,6 +145,15 @@ def _mount(node: Node, path: str, context: Context) -> Any:
     return mount
 
 
+def _mounts(node: Node, path: str, context: Context) -> list[Any]:
+    """As in Compose, the last mount on a target replaces the others."""
+    by_target = {
+        posixpath.normpath(mount["target"]) if isinstance(mount, Section) else mount: mount
+        for mount in sequence(_mount)(node, path, context)
+    }
+    return list(by_target.values())
+
+
 _attachment = record(
     {
         "aliases": _strings,
@@ -269,7 +279,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "restart": parsed(_restart_text, "use no, always, unless-stopped or on-failure[:N]"),
     "stop_grace_period": duration,
     "ulimits": named(build.ulimit),
-    "volumes": sequence(_mount),
+    "volumes": _mounts,
     NAME_KEY: string,
     DEFAULT_NETWORK_KEY: boolean,
     **equivalents.FIELDS,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from typing import Any
 
 from swarmpy.compose import dependencies, devices
@@ -149,8 +148,7 @@ def _healthcheck(check: Section | None) -> Json | None:
 
 
 def _mounts(service: Section, scope: Scope) -> list[Json]:
-    by_target = {posixpath.normpath(mount["target"]): mount for mount in service.get("volumes", ())}
-    mounts = [_mount(mount, scope) for mount in by_target.values()]  # as in Compose, the last one wins
+    mounts = [_mount(mount, scope) for mount in service.get("volumes", ())]
     if service.get("shm_size"):
         target = "/dev/shm"  # noqa: S108 - a path in the container
         # Files written for Swarm often have both `shm_size` and their own mount there. The mount wins.

@@ -46,7 +46,8 @@ _COMMAND = one_of(
     list_of("run", "a b", "#", "$SET"),
 )  # fmt: skip
 _PAIRS = one_of(
-    mapping(A=one_of(_TEXT, 1, True, None, ""), B=_TEXT), list_of("A=1", "A=", "B=x=y", "B", "SET", "C=$SET")
+    mapping(A=one_of(_TEXT, 1, True, None, ""), B=_TEXT),
+    list_of(one_of("A=1", "A="), one_of("B=x=y", "B"), "SET", "C=$SET"),
 )
 _BOOLEAN = one_of(True, False)
 _DURATION = one_of("1s", "1m30s", "500ms", "0s")
