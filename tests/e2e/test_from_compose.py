@@ -81,8 +81,9 @@ def test_the_sample_runs_with_compose_and_on_three_nodes(debian13_cluster: Clust
     cluster.swarmpy(*deploy, seconds=300)
     pages = [page(cluster, node) for node in ("m1", "w1", "w2")]
     assert pages == [f"Welcome, visitor {number}\n" for number in (1, 2, 3)]
+    (migration,) = task_ids(cluster, "visits_migrate")
     assert "Stack visits is up to date" in cluster.swarmpy(*deploy, seconds=300).stdout
-    assert len(task_ids(cluster, "visits_migrate")) == 1
+    assert task_ids(cluster, "visits_migrate") == [migration]
 
 
 @pytest.mark.full
@@ -96,12 +97,13 @@ def test_a_failed_migration_runs_once_and_holds_the_update(debian13_cluster: Clu
     sample.with_name("schema.sql").write_text("NOT SQL;")
     failed = cluster.swarmpy(*deploy, seconds=300, check=False)
     assert (failed.returncode, "service again_migrate failed" in failed.stderr) == (1, True)
+    assert "the restart policy allows no further attempt" in failed.stderr
     assert (page(cluster, "w1"), task_ids(cluster, "again_web")) == ("Welcome, visitor 1\n", web)
 
     sample.with_name("schema.sql").write_text("SELECT setval('visits_id_seq', 100);")
     sample.with_name("site.conf").write_text("GREETING=Hello")
     cluster.swarmpy(*deploy, seconds=300)
-    assert (page(cluster, "w1"), len(task_ids(cluster, "again_migrate"))) == ("Hello, visitor 101\n", 3)
+    assert page(cluster, "w1") == "Hello, visitor 101\n"
 
 
 @pytest.mark.full

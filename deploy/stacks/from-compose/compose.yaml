@@ -15,6 +15,10 @@ x-app: &app
     PGHOST: db
     PGUSER: postgres
     PGPASSWORD: ${POSTGRES_PASSWORD:?choose a password for the database}
+  read_only: true
+  tmpfs:
+    - /tmp
+    - /var/lib/postgresql/data  # the base image declares a volume that the application does not use
 
 services:
   web:
@@ -23,9 +27,6 @@ services:
       - "8083:8080"
     volumes:
       - ./site.conf:/etc/site.conf:ro
-    read_only: true
-    tmpfs:
-      - /tmp
     restart: unless-stopped
     stop_signal: SIGKILL  # as PID 1, httpd ignores SIGTERM
     depends_on:
