@@ -645,6 +645,8 @@ class VolumeMove(StrictStruct, frozen=True, kw_only=True):
     copied: int = 0
     total: int = 0
     """Bytes processed in this phase, and the size of all volumes that take part."""
+    fallback: str = ""
+    """Why nothing is copied before the tasks stop, or ""."""
     error: str = ""
     error_code: str = ""
     """The last failure, and the name of its class in model/errors.py."""
@@ -678,6 +680,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     move: VolumeMove | None = None
     found: bool = False
     """Whether a survey found it on the node, and no task has used it since."""
+    unwritten: bool = False
+    """Whether it was created for a read-only mount, and no task has mounted it read-write since."""
     restored_from: int = 0
     """After a restore, the cluster time (ns) up to which this is right; 0 once its node confirms it."""
 

@@ -104,7 +104,7 @@ class Move:
         if occupied:
             draining = not self.status.requested
             raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
-        self.status = replace(self.status, total=total)
+        self.status = replace(self.status, total=total, fallback=max(copy.fallback for copy in copies))
         return copies
 
     def _check_still_superseded(

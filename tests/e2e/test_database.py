@@ -171,8 +171,6 @@ def test_update_drains_in_turn_power_cuts_and_a_restore(db: Database, tmp_path: 
         cluster.swarmpy("restore", *backup)
         wait_until(lambda: running_release(cluster) == str(db.release - 1), 120, "the backup's spec runs")
         assert db.check() == target
-        lost = cluster.swarmpy("node", "ls", "--format", "{{.ID}} {{.Status}}").stdout.splitlines()
-        cluster.swarmpy("node", "rm", *(row.split()[0] for row in lost if row.endswith("Down")))
         db.release -= 1
         (tmp_path / "backup").unlink()
 

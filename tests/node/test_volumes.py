@@ -188,6 +188,7 @@ def test_cancelled_move_restarts_the_task_where_it_was() -> None:
         await asyncio.sleep(5)
         assert (db.starts, db.stale_starts) == ([db.source, db.source], [])
         assert (db.box(db.target).volumes.content, db.box(db.target).volumes.staging) == ({}, [])
+        assert any("stop for the whole copy" in event.get("warning", "") for event in db.events)
 
     db.run(scenario)
 

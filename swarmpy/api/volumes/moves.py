@@ -98,5 +98,7 @@ class _Display:
         (phase, copied), self._shown = self._shown, (move.phase, move.copied)
         if move.phase != phase and (message := self._messages.get(move.phase)):
             await self._emit({"message": message})
+        if self.running and move.fallback and phase in ("", "queued") and move.phase != "queued":
+            await self._emit({"warning": f"the tasks stop for the whole copy: {move.fallback}"})
         if move.copied not in (0, copied):
             await self._emit({"volume": self._names, "bytes": move.copied, "total": move.total or None})

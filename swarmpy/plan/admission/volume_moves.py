@@ -13,7 +13,8 @@ from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
-MAX_ERROR_LENGTH = 1000
+MAX_TEXT = 1000
+"""Characters that are stored of a message from a node."""
 
 
 def admit(now: int, state: ClusterState, command: MoveCommand) -> tuple[list[Change], Result]:
@@ -74,7 +75,7 @@ def _report(now: int, state: ClusterState, move: VolumeMove) -> list[Change]:
         if volume.move is None or volume.move.id != move.id:
             continue
         since = volume.move.since if volume.move.phase == move.phase else now
-        reported = replace(move, since=since, error=move.error[:MAX_ERROR_LENGTH])
+        reported = replace(move, since=since, error=move.error[:MAX_TEXT], fallback=move.fallback[:MAX_TEXT])
         changes.append(Put(replace(volume, move=reported), f"its move is {move.phase}"))
         if move.phase == "committing":
             check_move(state, volume.name, volume.node_id, move.target)

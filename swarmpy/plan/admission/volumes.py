@@ -111,7 +111,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
         _check_not_held(now, new, command.holder)
         new = replace(
             new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
-            hold=None, provisional=False, resumed=False, found=False, move=None,
+            hold=None, provisional=False, resumed=False, found=False, move=None, unwritten=old.unwritten,
         )  # fmt: skip
         stale = replace(
             old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False,
@@ -154,6 +154,7 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         provisional=False,
         resumed=False,
         found=False,
+        unwritten=False,
         restored_from=0,
     )
     return [Put(imported, cause), *changes]

@@ -98,8 +98,8 @@ def _owners_copies(
 
 def _inherited(state: ClusterState, service: Service | None, task: Task, name: str) -> list[Volume]:
     """Return the existing data for a slot that has never used the volume: imports, else copies that other
-    services use, else those that a survey found. A name that all slots share goes to the first slot only,
-    so that the others still spread.
+    services wrote to, else those that a survey found, else those of readers. A name that all slots share
+    goes to the first slot only, so that the others still spread.
     """
     if task.slot_key != 1 and name in task_volumes(state, replace(task, slot=task.slot + 1), "", service):
         return []
@@ -110,10 +110,13 @@ def _inherited(state: ClusterState, service: Service | None, task: Task, name: s
         used = []
     if affinity_of(state, service) == AUTO:
         used = [item for item in used if allows(state, task, item.node_id) or not _in_use(state, [item])]
-    elif len(_first_slots(used)) > 1:
+    elif len(used) > 1:
         used = []
     found = [item for item in copies if item.found]
-    choice = [item for item in copies if item.unclaimed] or _first_slots(used) or found
+    written = [item for item in used if not item.unwritten]
+    choice = (
+        [item for item in copies if item.unclaimed] or _first_slots(written) or found or _first_slots(used)
+    )
     return [item for item in choice if allows(state, task, item.node_id)] or choice
 
 

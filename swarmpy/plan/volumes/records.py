@@ -94,6 +94,11 @@ class _Recorder:
                 volume = replace(
                     volume, driver=requested.driver, options=dict(requested.options), provisional=False
                 )
+            is_unwritten = volume.unwritten or (
+                blank.id not in state.volumes and blank.id not in self.changed
+            )
+            if features.is_in_use(state, features.VOLUME_SURVEYS):
+                volume = replace(volume, unwritten=is_unwritten and not requested.writable)
             if is_local(volume) and not self._is_superseded(task, name):
                 volume = self._claim(task, volume, old_copy=old_copy)
             elif is_local(volume) and user not in volume.users:

@@ -25,7 +25,7 @@ from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
-from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners
+from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, sharers
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
 from swarmpy.plan.volumes.moves import choose_target, next_tasks, volumes_moving_with
@@ -117,8 +117,9 @@ def _gather_readers(state: ClusterState) -> Iterator[Change]:
     start before that service exists.
     """
     evicted: set[str] = set()
-    for volume in state.volumes:
-        if not volume.users or sum(bool(item.users) for item in state.volumes_named(volume.name)) < 2:
+    shared = (name for name, mounts in sharers(state.services).items() if len(mounts) > 1)
+    for volume in (item for name in shared for item in state.volumes_named(name)):
+        if not any(item.users for item in state.volumes_named(volume.name) if item is not volume):
             continue
         for task in tasks_using(state, volume.name, volume.node_id):
             service, mounted = state.services.get(task.service_id), task_volumes(state, task, task.node_id)

@@ -146,7 +146,8 @@ class _Copies:
         """Apply the answers and return the changes. `complete` means that every node has answered."""
         before = dict(self.records)
         self._follow_rejoined_nodes()
-        if not any(_is_current(item) and not item.restored_from for item in self.records.values()):
+        current = list(filter(_is_current, self.records.values()))
+        if not current or any(item.restored_from for item in current):
             self._replay_marks()
         self._record_found(external=external)
         self._confirm(complete=complete)
@@ -188,7 +189,7 @@ class _Copies:
             (node_id, copy.mark)
             for node_id, copy in self._found.items()
             if copy.mark is not None and copy.mark.at > known_until
-            and (node_id not in self.records or self.records[node_id].restored_from)
+            and (known_until or node_id not in self.records or self.records[node_id].unwritten)
         ]  # fmt: skip
         for node_id, mark in sorted(marks, key=lambda item: (item[1].at, not item[1].moved_to)):
             self._replay(node_id, mark)
@@ -198,6 +199,8 @@ class _Copies:
         users = {*mark.users, *marked.users, *target.users}
         for key, item in self.records.items():
             if taken := users.intersection(item.users):
+                taken.update(user for user in item.users if not self._state.service_named(user.service))
+                users |= taken  # with the names that the service had before
                 rest, left_by = sorted(set(item.users) - taken), sorted(taken.union(item.left_by))
                 self.records[key] = replace(item, users=tuple(rest), left_by=tuple(left_by))
         self.records[node_id] = replace(
@@ -206,6 +209,7 @@ class _Copies:
         name = target.node_name if target.node_id in self._state.nodes else mark.moved_to_name
         self.records[target.node_id] = replace(
             target, users=tuple(sorted(users)), left_by=(), moved_to="", unclaimed=not users, found=False,
+            unwritten=False,
             node_name=name or target.node_name, restored_from=mark.at - 1,  # its own mark may say more
         )  # fmt: skip
 
@@ -238,4 +242,4 @@ class _Copies:
 
 
 def _is_current(volume: Volume) -> bool:
-    return bool(volume.users) or volume.unclaimed
+    return (bool(volume.users) and not volume.unwritten) or volume.unclaimed

@@ -160,7 +160,7 @@ async def test_plan_shows_changes_and_unchanged_stack_writes_nothing(rig):
 
 async def test_local_volume_of_movable_task_warns(rig):
     body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data"}])
-    assert "--volume-affinity required" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
+    assert "--volume-affinity auto" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
     body["Services"][0]["TaskTemplate"]["Placement"] = {"Constraints": ["node.hostname==host1"]}
     assert (await deploy(rig, body))["s_a"]["warnings"] == []
 

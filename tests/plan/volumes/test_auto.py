@@ -302,3 +302,16 @@ def test_stack_does_not_leave_a_renamed_service_on_the_volume(cluster):
     with pytest.raises(stacks.StackError, match=r"together with service app_db, .* add --prune"):
         deploy("app_pg", "pgvector")
     assert deploy("app_pg", "pgvector", prune=True) == home != []
+
+
+def test_renamed_writer_ignores_the_empty_volume_that_its_reader_got_meanwhile(cluster):
+    cluster.deploy(stateful())
+    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY]))
+    [home] = cluster.where()
+    cluster.remove(cluster.state.service_named("db").id)
+    for state in (NodeState.DOWN, NodeState.READY):
+        cluster.set_node(home, state=state)
+        cluster.settle()
+    assert cluster.where("web") != [home]
+    cluster.deploy(stateful("postgres"))
+    assert cluster.where("postgres") == cluster.where("web") == [home]

@@ -8,7 +8,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 3, 11, *(pytest.param(n, marks=pytest.mark.full) for n in range(12, 60))]
+    "seed", [0, 11, 23, *(pytest.param(n, marks=pytest.mark.full) for n in range(24, 72))]
 )
 def test_seed(seed):
     outcome = run_seed("volumes", seed)

@@ -75,7 +75,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "export",
-            "Write a volume to stdout, or to a tar archive that is compressed as its name says",
+            "Write a volume to stdout, or to a tar archive compressed as its name says",
             "swarmpy.cli.commands.volumes.transfer:export",
             args="VOLUME FILE|-",
             count=(2, 2),
