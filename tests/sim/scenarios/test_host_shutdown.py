@@ -133,12 +133,12 @@ def test_tasks_leave_the_load_balancers_and_stop_before_their_replacements_start
     hosts.run(scenario)
 
 
-def test_a_task_that_requires_its_volume_starts_on_the_same_node_after_the_boot() -> None:
+def test_a_task_with_a_single_writer_volume_starts_on_the_same_node_after_the_boot() -> None:
     hosts = Hosts(1, 1)
 
     async def scenario() -> None:
         mount = {"Type": "volume", "Source": "data-{{.Task.Slot}}", "Target": "/data"}
-        await hosts.deploy(labels={"io.swarmpy.volume-affinity": "required"}, Mounts=[mount])
+        await hosts.deploy(Mounts=[mount])
         volumes = {(item.name, item.node_id) for item in hosts.state.volumes}
         assert await hosts.shut_down("w1")
         hosts.assert_graceful(1)
