@@ -121,6 +121,7 @@ missing_packages() {
     has iptables || echo iptables
     has modprobe || echo kmod
     has rsync || echo rsync
+    has haproxy || echo haproxy
     ldconfig -p | grep 'libnftables\.so\.1 ' >/dev/null || echo libnftables1
 }
 

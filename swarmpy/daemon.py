@@ -47,6 +47,7 @@ from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
+from swarmpy.adapters.routes.host import HAProxyHost
 from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
@@ -145,6 +146,7 @@ class SystemDependencies:
             driver=NetworkDriver(),
             prober=UdpProber(),
             path_prober=KernelPathProber(),
+            proxy=HAProxyHost(),
         )
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:

@@ -36,6 +36,7 @@ missing_packages() {
     if grep -qw amx_tile /proc/cpuinfo; then has cc || printf '%s\n' gcc libc6-dev; fi
     static_busybox || echo busybox-static
     has rsync || echo rsync
+    has haproxy || echo haproxy
     has_library libnftables.so.1 || echo libnftables1
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then
         echo apparmor

@@ -28,6 +28,7 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.routes import RouteProxy
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.task_access import TaskStreams
@@ -112,12 +113,13 @@ class _NodeNetwork:
         state: LocalState,
         trigger: Trigger,
         call_leader: CallLeader,
-        on_applied: Callable[[int], None],
+        on_applied: Callable[[int, tuple[str, ...]], None],
         read_host: Callable[[], Awaitable[HostUsage]],
     ) -> None:
         self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
+        self.routes: RouteProxy = RouteProxy(ports, lambda: self.reconciler, on_applied)
         self.reconciler = reconciler = NetworkReconciler(
-            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, on_applied
+            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, self.routes.tables_applied
         )
         self.peer_monitor = PeerMonitor(
             ports.prober,
@@ -132,13 +134,14 @@ class _NodeNetwork:
         )
         self.diagnostics = NodeDiagnostics(
             node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes,
-            read_host,
+            read_host, lambda: self.routes.problems,
         )  # fmt: skip
         self.host_ports = HostPortFlusher(ports.mesh, state)
         self._trigger = trigger
 
     def begin_session(self, probe_key: bytes) -> None:
         self.reconciler.begin_session(probe_key)
+        self.routes.begin_session()
         self.peer_monitor.set_key(probe_key)
 
     def rotate_probe_key(self, step: m.RotationStep | None) -> None:
@@ -153,6 +156,7 @@ class _NodeNetwork:
         self._trigger.wake()
         self.peer_monitor.wake_up()
         self.attachments.tables_changed()
+        self.routes.changed()
 
     def local_networks(self) -> Mapping[str, LocalNetwork]:
         return self.reconciler.local_networks()
@@ -314,6 +318,7 @@ class Agent:
             asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(_supervise(self._host.run), name="host-monitor"),
             asyncio.create_task(_supervise(self._network.host_ports.run), name="host-ports"),
+            asyncio.create_task(_supervise(self._network.routes.run), name="routes"),
             asyncio.create_task(_supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
         ]
 
@@ -376,6 +381,7 @@ class Agent:
         await self._mounts.retain(frozenset())
         await self.attachments.wipe()
         await self._reconciler.wipe()
+        await self._network.routes.wipe()
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components

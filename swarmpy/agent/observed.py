@@ -39,6 +39,7 @@ def to_container(container: ObservedContainer) -> Container:
         started_at=container.started_at,
         ports=container.ports,
         image_volumes=container.image_volumes,
+        exposed_ports=container.exposed_ports,
         written_volumes=container.written_volumes,
         networks=tuple(name for name, _ in container.networks),
     )

@@ -110,7 +110,7 @@ class Session:
         self._report_due = asyncio.Event()
         self._transient_timer: asyncio.TimerHandle | None = None
         self._seq = 0
-        self._applied_seq = self._reported_seq = 0
+        self._applied = self._reported = m.Applied(seq=0)
         self._partial_tasks: tuple[m.AssignedTask, ...] = ()
         """The tasks received so far of an assignment that spans several messages."""
         self._last_received = 0.0
@@ -140,10 +140,11 @@ class Session:
         """Whether the leader has yet to commit a reported status."""
         return bool(self._pending)
 
-    def report_applied(self, seq: int) -> None:
-        """Report that this session's network tables up to `seq` are in effect in the kernel."""
-        if self.connected and seq > self._applied_seq:  # sequence numbers are per session
-            self._applied_seq = seq
+    def report_applied(self, seq: int, busy: tuple[str, ...] = ()) -> None:
+        """Report that this session's network tables up to `seq` are in effect; see `m.Applied`."""
+        applied = m.Applied(seq=max(seq, self._applied.seq), busy=busy)  # sequence numbers are per session
+        if self.connected and applied != self._applied:
+            self._applied = applied
             self._report_due.set()
 
     def update_managers(self, managers: tuple[m.ManagerPeer, ...]) -> None:
@@ -223,7 +224,8 @@ class Session:
         )
         channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
         self._last_received, self._seq, self._unacked = loop.time(), 0, {}
-        self._applied_seq, self._reported_seq, self._partial_tasks = 0, 0, ()
+        self._applied = self._reported = m.Applied(seq=0)
+        self._partial_tasks = ()
         self._welcomed.clear()
         loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
         helpers = [asyncio.ensure_future(loop) for loop in loops]
@@ -364,9 +366,9 @@ class Session:
 
     async def _send_applied(self, channel: Channel) -> None:
         """Send the applied sequence number without batching, because a task's stop may be waiting for it."""
-        if self.connected and self._applied_seq > self._reported_seq:
-            self._reported_seq = self._applied_seq
-            await channel.send(m.to_body(m.Applied(seq=self._reported_seq)))
+        if self.connected and self._applied != self._reported:
+            self._reported = self._applied
+            await channel.send(m.to_body(self._reported))
 
     async def _send_statuses(self, channel: Channel) -> None:
         if self._transient_timer is not None:  # transient statuses go out with this batch

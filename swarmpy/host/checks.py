@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 from swarmpy.host import versions
-from swarmpy.model import rsync
+from swarmpy.model import haproxy, rsync
 
 PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
 """A node's default ports: cluster management, VXLAN, and probes between nodes."""
@@ -49,6 +49,7 @@ class Observed:
     libnftables: bool = True
     gnu_tar: bool = True
     rsync: bool = True
+    haproxy: bool = True
     buildx: bool | None = None
     """Whether the docker CLI has its buildx plugin. None if that was not checked."""
     engine: Json | None = None
@@ -83,6 +84,7 @@ def findings(seen: Observed) -> list[Finding]:
         _kernel,
         _tar,
         _rsync,
+        _haproxy,
         _builder,
         _ports,
         _disk,
@@ -192,6 +194,12 @@ def _tar(seen: Observed) -> Iterator[Finding]:
     if not seen.gnu_tar:
         message = "GNU tar is not installed, so this node's volumes cannot be moved, exported or imported"
         yield Finding("tar", "warning", message, "Install the package tar.")
+
+
+def _haproxy(seen: Observed) -> Iterator[Finding]:
+    if not seen.haproxy:
+        message = f"{haproxy.REQUIREMENT} is not installed, so this node cannot serve routes"
+        yield Finding("haproxy", "warning", message, "Install the package haproxy.")
 
 
 def _rsync(seen: Observed) -> Iterator[Finding]:

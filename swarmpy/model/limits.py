@@ -15,3 +15,5 @@ MAX_SPEC_BYTES = 256 * 1024
 """Maximum size of a service spec, in bytes. Every task carries a copy through the Raft log and to its node,
 and the service stores both the current and the previous spec.
 """
+MAX_EXPOSED_PORTS = 8
+"""Exposed ports in a task's status. More than one only serve an error message."""

@@ -122,6 +122,8 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
     """Confirms that the node's kernel reflects all network tables up to `seq`."""
 
     seq: int
+    busy: tuple[str, ...] = ()
+    """IDs of the tasks that get no new requests from the node's proxy, but have some in progress."""
 
 
 class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):

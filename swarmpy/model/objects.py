@@ -487,6 +487,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     ports: tuple[PortStatus, ...] = ()
     image_volumes: tuple[str, ...] = ()
     """Paths of the running container's volumes that only its image declares."""
+    exposed_ports: tuple[int, ...] = ()
+    """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):

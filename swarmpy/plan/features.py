@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
-from swarmpy.model.labels import autoscale, cron, dependencies, volumes
+from swarmpy.model.labels import ROUTES_LABEL, autoscale, cron, dependencies, volumes
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
@@ -64,8 +64,14 @@ NODE_SETS = Feature("constraints that list several node IDs", 2)
 AUTO_AFFINITY = Feature("volumes with the affinity auto", 2)
 VOLUME_MOVES = Feature("volume moves by the leader", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
+ROUTES = Feature("routes", 2)
 
-LABEL_FEATURES = {autoscale.LABEL: AUTOSCALE, cron.LABEL: SCHEDULES, dependencies.LABEL: DEPENDENCIES}
+LABEL_FEATURES = {
+    ROUTES_LABEL: ROUTES,
+    autoscale.LABEL: AUTOSCALE,
+    cron.LABEL: SCHEDULES,
+    dependencies.LABEL: DEPENDENCIES,
+}
 """The feature that each service label turns on."""
 
 

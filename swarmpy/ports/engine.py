@@ -67,6 +67,8 @@ class ObservedContainer:
     """The names of the volumes that it mounts read-write."""
     image_volumes: tuple[str, ...] = ()
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
+    exposed_ports: tuple[int, ...] = ()
+    """Its exposed TCP ports, sorted."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from swarmpy.model.network.dataplane import (
     SandboxTable,
     VethPort,
 )
+from swarmpy.ports.routes import ProxyHost
 
 
 class NetworkError(Exception):
@@ -310,3 +311,4 @@ class NetworkPorts:
     driver: Driver
     prober: Prober
     path_prober: PathProber
+    proxy: ProxyHost | None = None

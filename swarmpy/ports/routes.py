@@ -13,6 +13,16 @@ class ProxyError(Exception):
     """The proxy cannot be started, configured or queried. The message is user-facing."""
 
 
+class ProxyHost(Protocol):
+    """Gives access to the proxy, so that a node without routes loads none of its code."""
+
+    def in_use(self) -> bool:
+        """Return whether an earlier run of the daemon may have left a proxy."""
+
+    def open(self) -> Proxy:
+        """Return the proxy. This starts nothing."""
+
+
 class Proxy(Protocol):
     """A level-triggered HTTP proxy. All methods raise ProxyError."""
 
@@ -23,6 +33,9 @@ class Proxy(Protocol):
         no new request goes to a server that `config` lacks. The TLS handshake fails for a host without a
         certificate. Returns the hosts whose certificates were left out as unusable, each with the reason.
         """
+
+    def is_running(self) -> bool:
+        """Return whether there is a process, even if it does not answer. Does not raise."""
 
     async def busy_tasks(self) -> frozenset[str]:
         """Return the IDs of the tasks that are no longer servers but still have requests in progress."""

@@ -93,8 +93,14 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
             item["Name"] for item in inspected.get("Mounts") or () if item.get("RW") and item.get("Name")
         ),
         image_volumes=_image_volumes(inspected),
+        exposed_ports=_exposed_ports((inspected.get("Config") or {}).get("ExposedPorts") or {}),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )
+
+
+def _exposed_ports(exposed: Iterable[str]) -> tuple[int, ...]:
+    numbers = (key.removesuffix("/tcp") for key in exposed)
+    return tuple(sorted({int(number) for number in numbers if number.isdecimal()}))
 
 
 def _image_volumes(inspected: Mapping[str, Any]) -> tuple[str, ...]:

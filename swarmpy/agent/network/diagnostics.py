@@ -37,6 +37,7 @@ MAX_CONCURRENT_RUNS = 4
 """Maximum concurrent runs. Further requests are ignored."""
 MAX_FINDINGS = 200
 """Maximum failures of each kind in a report."""
+PROXY_HINT = "correct this; the node retries by itself"
 
 T = TypeVar("T")
 
@@ -57,8 +58,9 @@ class NodeDiagnostics:
         peer_monitor: PeerMonitor,
         running_standalones: Callable[[], Collection[str]],
         read_host: Callable[[], Awaitable[HostUsage]],
+        proxy_problems: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        self._read_host = read_host
+        self._read_host, self._proxy_problems = read_host, proxy_problems
         self._node_id, self._transport, self._engine = node_id, transport, engine
         self._reconciler, self._peer_monitor, self._running_standalones = (
             reconciler,
@@ -149,6 +151,7 @@ class NodeDiagnostics:
             findings.append(NetworkProblem(subject if subject in self._reconciler.tables else "", text))
         if "probes" in self._peer_monitor.problems:
             findings.append(NetworkProblem("", self._peer_monitor.problems["probes"]))
+        findings += (NetworkProblem("", text, PROXY_HINT) for text in self._proxy_problems())
         return findings
 
     async def _probe_underlay(self, tables: Mapping[str, NetworkTable]) -> list[UnderlayPath]:

@@ -208,6 +208,7 @@ class Dispatcher:
                 session.end_ping(message.number, answered=True)
             case m.Applied():
                 session.networks.acknowledge(message.seq)
+                session.networks.busy_tasks = frozenset(message.busy)
                 if self._drains:
                     for item in self._sessions.values():
                         item.dirty.set()

@@ -106,6 +106,8 @@ class NetworkSync:
     """Session start, in seconds on the leader's monotonic clock."""
     applied_version: int = 0
     """The cluster state version that the node's kernel is known to reflect."""
+    busy_tasks: frozenset[str] = frozenset()
+    """The draining tasks that still have requests from the node's proxy."""
     _awaited: tuple[str, ...] = ()
     _in_progress: frozenset[str] = frozenset()
     """Networks in the update that is being built."""

@@ -1,1 +1,4 @@
 """swarmpy's own service settings, which are labels: a parser for each, and their registry."""
+
+ROUTES_LABEL = "io.swarmpy.routes"
+"""Defined here so that a node without routes can look for the label without importing its parser."""

@@ -12,10 +12,13 @@ from typing import Any
 
 PREFIX = "io.swarmpy."
 _JOBS = ("replicated-job", "global-job")
+_FLAGS = {"routes": "route"}
+"""The flags that are not named as their label is."""
 
 LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.labels.autoscale:parse", ("replicated",)),
     "depends-on": ("swarmpy.model.labels.dependencies:parse", ()),
+    "routes": ("swarmpy.model.labels.routes:parse", ("replicated", "global")),
     "schedule": ("swarmpy.model.labels.cron:parse_cron", _JOBS),
     "schedule-catch-up": ("swarmpy.model.labels.cron:parse_catch_up", _JOBS),
     "schedule-history": ("swarmpy.model.labels.cron:parse_history", _JOBS),
@@ -59,8 +62,8 @@ def check(labels: Mapping[str, str], mode: str) -> None:
         if modes and mode not in modes:
             raise LabelError(
                 label,
-                f"{label} (--{name}) cannot be used with mode {mode}: remove it, or use mode "
-                f"{' or '.join(modes)}",
+                f"{label} (--{_FLAGS.get(name, name)}) cannot be used with mode {mode}: remove it, or "
+                f"use mode {' or '.join(modes)}",
             )
 
 
@@ -70,6 +73,6 @@ def check_container(labels: Mapping[str, str]) -> None:
         if (label := PREFIX + name) in labels:
             raise LabelError(
                 label,
-                f"{label} is a service label: set it with --{name}, or in a stack file under deploy.labels "
-                "instead of labels",
+                f"{label} is a service label: set it with --{_FLAGS.get(name, name)}, or in a stack file "
+                "under deploy.labels instead of labels",
             )

@@ -6,13 +6,14 @@ Every value that reaches the proxy's configuration is matched against a list of 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
-LABEL = "io.swarmpy.routes"
+LABEL = ROUTES_LABEL
 """Service label: routes separated by semicolons or line breaks."""
 AUTO, INTERNAL, OFF, SECRET = "auto", "internal", "off", "secret"
 """Values of `Route.tls`."""
@@ -50,7 +51,7 @@ class Route(NamedTuple):
     sticky: bool = False
     maintenance: bool = False
     idle_timeout: int = DEFAULT_IDLE_TIMEOUT
-    """Seconds without data after which a request or WebSocket is closed."""
+    """Seconds without data after which a request fails. A WebSocket gets at least an hour."""
     allow: tuple[str, ...] = ()
     """The client networks (CIDR) that are served; empty for all."""
     basic_auth: tuple[str, ...] = ()
@@ -66,6 +67,16 @@ class Route(NamedTuple):
         """The value of the `tls` option."""
         return f"{SECRET}:{self.secret}" if self.secret else self.tls
 
+    def port_error(self, exposed: Sequence[int]) -> str:
+        """Return why the route's port is unclear for an image that exposes these TCP ports, or ""."""
+        if self.port or self.redirect or len(exposed) == 1:
+            return ""
+        found = f"several ({', '.join(map(str, exposed))})" if exposed else "none"
+        return (
+            f"route {self.address} names no port, and the image exposes {found}: add the port that the "
+            f"service listens on, as in {self.address},port={exposed[0] if exposed else 8080}"
+        )
+
 
 class Settings(NamedTuple):
     """The cluster's route settings."""
@@ -77,12 +88,14 @@ class Settings(NamedTuple):
     proxy_protocol: tuple[str, ...] = ()
     """Networks (CIDR) whose connections begin with a PROXY protocol header."""
 
+    def origin(self, host: str, *, secure: bool) -> str:
+        """Return SCHEME://HOST, with the port unless it is the usual one."""
+        scheme, port, usual = ("https", self.https_port, 443) if secure else ("http", self.http_port, 80)
+        return f"{scheme}://{host}{'' if port == usual else f':{port:d}'}"
+
     def url(self, route: Route) -> str:
         """Return the URL of a route."""
-        scheme, port, usual = (
-            ("http", self.http_port, 80) if route.tls == OFF else ("https", self.https_port, 443)
-        )
-        return f"{scheme}://{route.host}{'' if port == usual else f':{port}'}{route.path.rstrip('/')}"
+        return self.origin(route.host, secure=route.tls != OFF) + route.path.rstrip("/")
 
 
 def _quoted(text: str) -> str:

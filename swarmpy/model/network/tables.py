@@ -43,6 +43,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """(protocol, published port, target port) where the task's target differs from the service's current one,
     as during an update. Target 0 means no traffic from that port. Ingress network only.
     """
+    route_ports: tuple[tuple[int, int], ...] = ()
+    """(a route's port, this task's port) where they differ: for the default port 0, and during an update."""
 
 
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -53,6 +55,17 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     aliases: tuple[str, ...] = ()
     vips: tuple[str, ...] = ()
     """Virtual IPs; empty in dnsrr mode."""
+    routes: str = ""
+    """Its routes that are in effect, in the syntax of their label. Ingress network only."""
+
+
+class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The cluster's route settings; see `model.labels.routes.Settings`."""
+
+    http_port: int
+    https_port: int
+    trusted_proxies: tuple[str, ...] = ()
+    proxy_protocol: tuple[str, ...] = ()
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -118,6 +131,8 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Keys of an encrypted network; empty if unknown, since agents do not persist them."""
     sending: int = 0
     """Number of the key used for sending."""
+    routing: RouteSettings | None = None
+    """Set on the ingress network while any service has a route."""
 
 
 class TableDelta(msgspec.Struct, frozen=True, kw_only=True):

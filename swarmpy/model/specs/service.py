@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs.base import SECOND, Int64, Spec, view
 from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
 
 
 class Replicated(Spec, frozen=True):
@@ -89,6 +95,12 @@ class EndpointSpec(Spec, frozen=True):
     ports: tuple[Port, ...] = ()
 
 
+class TaskEndpoint(EndpointSpec, frozen=True):
+    """The endpoint that a task was created with. `routed` is whether its service had routes then."""
+
+    routed: bool = False
+
+
 class ServiceSpec(Spec, frozen=True):
     """The desired configuration of a service."""
 
@@ -127,12 +139,21 @@ class ServiceSpec(Spec, frozen=True):
         """Published ports."""
         return self.endpoint_spec.ports if self.endpoint_spec else ()
 
+    @property
+    def routes(self) -> tuple[Route, ...]:
+        """HTTP routes. A job has none."""
+        if ROUTES_LABEL not in self.labels or self.is_job:
+            return ()
+        from swarmpy.model.labels.routes import routes_of
+
+        return routes_of(self.labels)
+
 
 def service_view(text: str) -> ServiceSpec:
     """Return the typed view of a service spec."""
     return view(ServiceSpec, text)
 
 
-def endpoint_view(text: str) -> EndpointSpec:
+def endpoint_view(text: str) -> TaskEndpoint:
     """Return the typed view of an endpoint spec."""
-    return view(EndpointSpec, text)
+    return view(TaskEndpoint, text)

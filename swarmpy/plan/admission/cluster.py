@@ -14,7 +14,7 @@ from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan import features
 from swarmpy.plan.admission import network
-from swarmpy.plan.allocator import pools
+from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
@@ -40,6 +40,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
         raise FailedPrecondition("this cluster is already initialised")
     validate_spec(command.cluster.spec)
     affinity.check_label(state, command.cluster.view.labels)
+    _check_routes(state, command.cluster.spec)
     validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
     spec = compact_json({"Role": "manager", "Availability": command.availability})
     node = Node(
@@ -58,6 +59,14 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
     return [Put(item, cause) for item in (command.cluster, node, ingress)], Result(id=command.node_id)
+
+
+def _check_routes(state: ClusterState, text: str) -> None:
+    spec = swarm_view(text)
+    if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
+        from swarmpy.plan.routes.admission import check_settings
+
+        check_settings(state, spec)
 
 
 def validate_spec(text: str) -> None:
@@ -99,6 +108,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         raise OutOfSequence
     validate_spec(command.spec)
     affinity.check_label(state, swarm_view(command.spec).labels)
+    _check_routes(state, command.spec)
     updated = replace(
         cluster,
         spec=command.spec,

@@ -87,7 +87,7 @@ def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionR
         raise NotFound(f"network {command.network} not found")
     if network.view.ingress:
         for service in state.services:
-            if any(port.publish_mode != "host" for port in service.ports):
+            if service.view.routes or any(port.publish_mode != "host" for port in service.ports):
                 raise FailedPrecondition(
                     f"ingress network {network.id} cannot be removed because service {service.id} "
                     "depends on it"

@@ -153,6 +153,7 @@ def apply_update(
     placement.check_satisfiable(service, spec)
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
+    changed |= bool(spec.routes) != bool(service.view.routes)  # routed tasks are on the ingress network
     if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         previous = (service.spec, service.spec_version, service.auth)
     else:  # scaling during an update keeps the rollback target
@@ -321,6 +322,10 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
+    if spec.routes or (spec.ports and ports.has_routes(state)):
+        from swarmpy.plan.routes.admission import check_service
+
+        check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
     if uses_ingress and any(network.target == "host" for network in spec.task_template.networks):
         raise InvalidArgument(

@@ -16,6 +16,7 @@ from swarmpy.model.lifecycle import (
     TaskState,
     is_valid_transition,
 )
+from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.state.changes import Change, Put
@@ -72,6 +73,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
         return None
     if not is_container_id(status.container_id):  # its prefix becomes a DNS name
         status = replace(status, container_id="")
+    if status.exposed_ports:
+        exposed = status.exposed_ports[:MAX_EXPOSED_PORTS]
+        status = replace(status, exposed_ports=tuple(port for port in exposed if 0 < port < 2**16))
     if status.image_volumes:
         paths = status.image_volumes[:MAX_IMAGE_VOLUMES]
         status = replace(status, image_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))

@@ -50,6 +50,14 @@ def _lost_image_volumes(state: ClusterState, old: Service | None, new: Service) 
     return [image_volumes.loss_warning(new, replaced)] if replaced else []
 
 
+def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
+    if not new.view.routes:
+        return ()
+    from swarmpy.plan.routes.admission import warnings
+
+    return warnings(state, old, new)
+
+
 CHECKS: tuple[Check, ...] = (
     _ineffective_placement,
     label_warnings,
@@ -58,6 +66,7 @@ CHECKS: tuple[Check, ...] = (
     volume_warnings,
     _lost_image_volumes,
     dependency_warnings,
+    _route_warnings,
     host_conflicts.service_warnings,
 )
 

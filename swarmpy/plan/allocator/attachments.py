@@ -37,6 +37,11 @@ def uses_ingress(endpoint: EndpointSpec) -> bool:
     return any(port.publish_mode != "host" for port in endpoint.ports)
 
 
+def _joins_ingress(endpoint: str) -> bool:
+    view = endpoint_view(endpoint)
+    return view.routed or uses_ingress(view)
+
+
 def cluster_attachments(attachments: tuple[NetworkAttachment, ...]) -> list[NetworkAttachment]:
     """Return the attachments to cluster-managed networks."""
     return [attachment for attachment in attachments if attachment.target not in PREDEFINED]
@@ -57,7 +62,7 @@ def vip_networks(service: Service, ingress: Network | None) -> list[str]:
 def task_attachments(task: Task, ingress: Network | None) -> list[NetworkAttachment]:
     """Return the attachments for which the task needs an address, ingress last."""
     attachments = cluster_attachments(task.view.networks)
-    if ingress is not None and uses_ingress(endpoint_view(task.endpoint)):
+    if ingress is not None and _joins_ingress(task.endpoint):
         attachments.append(NetworkAttachment(target=ingress.id))
     return attachments
 
@@ -79,4 +84,4 @@ def task_network_ids(template: str, endpoint: str, ingress: str) -> tuple[str, .
     network_ids = tuple(
         attachment.target for attachment in cluster_attachments(template_view(template).networks)
     )
-    return (*network_ids, ingress) if ingress and uses_ingress(endpoint_view(endpoint)) else network_ids
+    return (*network_ids, ingress) if ingress and _joins_ingress(endpoint) else network_ids

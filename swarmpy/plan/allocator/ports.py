@@ -69,6 +69,21 @@ def ingress_ports(state: ClusterState) -> dict[tuple[str, int], Service]:
     }  # fmt: skip
 
 
+def has_routes(state: ClusterState) -> bool:
+    """Return whether any service has a route, so that every node's proxy takes its two ports."""
+    return any(service.view.routes for service in state.services.rows.values())
+
+
+def route_ports(state: ClusterState) -> tuple[int, ...]:
+    """Return the TCP ports on which the nodes serve routes; none while there is no route."""
+    if not has_routes(state):
+        return ()
+    from swarmpy.plan.routes.catalog import cluster_settings
+
+    settings = cluster_settings(state)
+    return settings.http_port, settings.https_port
+
+
 def reserved_ports(state: ClusterState) -> dict[tuple[str, int], str]:
     """Map each (protocol, port) that the cluster itself uses to its purpose.
 
@@ -76,7 +91,7 @@ def reserved_ports(state: ClusterState) -> dict[tuple[str, int], str]:
     isolate the nodes, even from the update that unpublishes it. (Agents also exclude their own ports from the
     mesh, so the service would be unreachable there.)
     """
-    ports = {("udp", PROBE_PORT): "node probes"}
+    ports = {("udp", PROBE_PORT): "node probes"} | {("tcp", one): "routes" for one in route_ports(state)}
     if state.cluster is not None:
         ports["udp", state.cluster.data_path_port] = "overlay networks"
         ports["udp", encrypted_port(state.cluster.data_path_port)] = "encrypted networks"

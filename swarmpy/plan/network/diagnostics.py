@@ -246,6 +246,9 @@ def _check_host_conflicts(data: DiagnosticInput) -> Iterable[Finding]:
             for service in state.services if service.ports
             for conflict in host_conflicts.port_conflicts(state, hosts, service, service.ports)
         ]  # fmt: skip
+        conflicts += [
+            ("", one) for one in host_conflicts.route_conflicts(hosts, published.route_ports(state))
+        ]
     for name, conflict in conflicts:
         nodes = ", ".join(conflict.nodes) or "all nodes"
         yield Finding(PROBLEM if conflict.harmful else NOTE, nodes, name, conflict.what, conflict.help)

@@ -2,7 +2,8 @@
 
 A task that is to be shut down is taken out of load balancing immediately. Its node is instructed to stop it
 only after every node that may send it traffic has acknowledged the new table, or ACK_TIMEOUT has passed, and
-after a further drain delay in which in-flight requests can complete.
+after a further drain delay in which in-flight requests can complete. The proxies of routes report their
+requests, so those are awaited for longer.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ balancing.
 """
 DEFAULT_DRAIN_DELAY = 1.0
 """Default seconds between the last acknowledgement and the stop signal."""
+REQUEST_TIMEOUT = 30.0
+"""Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
 CLOCK_TOLERANCE = 0.001
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 MAX_DRAIN_DELAY = 3600.0
@@ -82,3 +85,9 @@ def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str])
     if unacked and ack_wait > 0:
         return ack_wait + draining.delay
     return draining.delay
+
+
+def remaining_request_wait(now: float, draining: DrainingTask) -> float:
+    """Return the seconds for which a task that still has requests from a proxy may keep running."""
+    remaining = (now if draining.acked_at is None else draining.acked_at) + REQUEST_TIMEOUT - now
+    return remaining if remaining > CLOCK_TOLERANCE else 0.0

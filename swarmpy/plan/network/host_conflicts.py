@@ -79,12 +79,30 @@ def port_conflicts(
         candidates = eligible if port.publish_mode == "host" else hosts
         if candidates and not any(_may_have(usage, port.host_ip) for _, usage in candidates):
             yield _missing_address(service, port, everywhere=len(candidates) == len(hosts))
-        users: dict[str, list[Node]] = {}
-        for node, usage in candidates:
-            for owner in {_describe(used) for used in usage.ports if _collides(port, used, usage)}:
-                users.setdefault(owner, []).append(node)
-        for owner, nodes in sorted(users.items()):
+        for owner, nodes in _users(candidates, port):
             yield _port_in_use(state, service, port, owner, nodes)
+
+
+def route_conflicts(hosts: Hosts, numbers: Iterable[int]) -> Iterator[Conflict]:
+    """Yield the hosts' programs that use these ports of the routes' proxy."""
+    for number in sorted(numbers):
+        for owner, nodes in _users(hosts, Port(published_port=number)):
+            yield Conflict(
+                _hostnames(nodes),
+                f"port {number}/tcp is used by {owner} on {_format_nodes(nodes)}, and routes take its "
+                "connections away",
+                "stop that program, or give routes other ports with 'swarmpy swarm update "
+                "--route-http-port N --route-https-port N'",
+            )
+
+
+def _users(hosts: Hosts, port: Port) -> list[tuple[str, list[Node]]]:
+    """Return each program that uses the port, with its nodes."""
+    users: dict[str, list[Node]] = {}
+    for node, usage in hosts:
+        for owner in {_describe(used) for used in usage.ports if _collides(port, used, usage)}:
+            users.setdefault(owner, []).append(node)
+    return sorted(users.items())
 
 
 def subnet_conflicts(hosts: Hosts, network: Network) -> Iterator[Conflict]:

@@ -54,7 +54,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
     ipv6 = not spec.ingress or mtu >= MIN_IPV6_MTU
     ingress = _ingress_nodes(network, nodes, ipv6=ipv6) if spec.ingress else ()
     ring = state.cluster.network_keys if state.cluster and spec.encrypted else KeyRing()
-    return NetworkTable(
+    table = NetworkTable(
         id=network.id,
         name=network.name,
         vni=network.vni,
@@ -76,6 +76,11 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         keys=ring.keys,
         sending=ring.primary_key_number,
     )
+    if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
+        from swarmpy.plan.routes.tables import with_routes
+
+        return with_routes(state, table)
+    return table
 
 
 def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
@@ -85,6 +90,7 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     """
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
+    ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
     for key in changed_ids(old.services, new.services):
         before, after = old.services.get(key), new.services.get(key)
         for service in (before, after) if before is not after else ():
@@ -122,7 +128,7 @@ def workload_networks(state: ClusterState, node_id: str) -> frozenset[str]:
 
 
 def cluster_wide_networks(state: ClusterState) -> frozenset[str]:
-    """Return the IDs of the networks on all nodes: the ingress network, once any port is published on it."""
+    """Return the IDs of the networks on all nodes: the ingress network, once a port or route uses it."""
     ingress = state.ingress_network()
     if ingress is not None and any(_uses_ingress(service) for service in state.services.rows.values()):
         return frozenset({ingress.id})
@@ -307,7 +313,7 @@ def _service_entry(service: Service, network: Network) -> ServiceEntry:
 
 
 def _uses_ingress(service: Service) -> bool:
-    return any(port.publish_mode != "host" for port in service.ports)
+    return any(port.publish_mode != "host" for port in service.ports) or bool(service.view.routes)
 
 
 def _default_source(protocol: str) -> str:

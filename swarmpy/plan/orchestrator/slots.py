@@ -14,10 +14,11 @@ from operator import attrgetter
 import msgspec
 
 from swarmpy.model import ids
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
-from swarmpy.model.specs import compact_json, endpoint_view, template_view
+from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import anonymous
@@ -108,7 +109,14 @@ def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
 
 @lru_cache(maxsize=20_000)
 def spec_parts(spec: str) -> tuple[str, str]:
-    """Return the JSON of a service spec's TaskTemplate and EndpointSpec, including unknown fields."""
+    """Return the JSON of the template and the endpoint of a service's tasks, including unknown fields."""
+    template, endpoint = _stored_parts(spec)
+    if ROUTES_LABEL in spec and service_view(spec).routes:  # only the first and the last route affect tasks
+        endpoint = compact_json(json.loads(endpoint) | {"Routed": True})
+    return template, endpoint
+
+
+def _stored_parts(spec: str) -> tuple[str, str]:
     try:
         raw = msgspec.json.decode(spec or "{}")
         template, endpoint = (msgspec.json.encode(raw.get(part) or {}) for part in TASK_SPEC_FIELDS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarmpy.model.labels.routes import Route, Settings, parse_settings, routes_of
+from swarmpy.model.labels.routes import Route, Settings, parse_settings
 from swarmpy.model.objects import Service
 from swarmpy.state.snapshot import ClusterState
 
@@ -25,7 +25,7 @@ def cluster_routes(state: ClusterState) -> list[ServiceRoute]:
     found: dict[str, ServiceRoute] = {}
     tls: dict[str, str] = {}
     for service in sorted(state.services.rows.values(), key=lambda one: (one.created_at, one.id)):
-        for route in routes_of(service.view.labels):
+        for route in service.view.routes:
             if tls.setdefault(route.host, route.tls_text) == route.tls_text:
                 found.setdefault(route.address, ServiceRoute(service, route))
     return sorted(found.values(), key=lambda one: (one.route.host, one.route.path))

@@ -113,6 +113,7 @@ def placement_requirements(
     attached = task_network_ids(template, endpoint, networks.ingress)
     level = max(
         features.JOBS.level if job else 0,
+        features.ROUTES.level if endpoint_view(endpoint).routed else 0,
         0 if networks.node_local.isdisjoint(attached) else features.NODE_NETWORKS.level,
     )
     return spec_requirements(

@@ -22,6 +22,7 @@ from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.fakes.netstack import Namespace, Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.fakes.prober import NullPathProber, SimProber, Underlay
+from swarmpy.sim.fakes.routes import SimProxy
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 
@@ -64,6 +65,7 @@ class Kernel:
         self._waiters: dict[int, asyncio.Future[None]] = {}
         self._calls: dict[int, asyncio.Future[Any]] = {}
         self._last_id = 0
+        self.proxy = SimProxy()
 
     # ------------------------------------------------------------ agent ports
 
@@ -75,6 +77,7 @@ class Kernel:
             firewall=SimFirewall(self.netfilter), ipsec=SimIpsec(self.netfilter),
             dns=SimDnsServers(self), driver=SimDriver(self, process),
             prober=SimProber(Underlay(lambda _source, _target: False)), path_prober=NullPathProber(),
+            proxy=self.proxy,
         )  # fmt: skip
 
     def _before_step(self, name: str) -> None:

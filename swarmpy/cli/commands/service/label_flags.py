@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import apply_dependency_flags
+from swarmpy.cli.commands.service.routes import apply_route_flags
 from swarmpy.cli.parser.definitions import Flag, FlagType, ParsedArgs
 from swarmpy.model.labels import registry as service_labels
 
@@ -44,6 +45,7 @@ LABEL_FLAGS: tuple[Flag, ...] = (
 def apply_label_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     """Set or remove the label of each flag that was given."""
     apply_dependency_flags(spec, parsed)
+    apply_route_flags(spec, parsed)
     for flag in LABEL_FLAGS:
         if parsed.has(flag.name):
             labels = spec["Labels"] = spec.get("Labels") or {}

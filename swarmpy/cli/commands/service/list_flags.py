@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.service.dependencies import DEPENDENCIES
+from swarmpy.cli.commands.service.routes import ROUTES
 from swarmpy.cli.parser import structured_values
 from swarmpy.cli.parser.definitions import FlagType
 from swarmpy.cli.parser.values import ADDRESSES, DOMAINS, ENV_VARS, HOSTS, LABELS, LIST
@@ -174,6 +175,15 @@ LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
         "Add or update a published port",
         "Remove a published port by its target port",
         structured_values.PORTS,
+    ),
+    (
+        "route",
+        ROUTES,
+        "",
+        "Serve HOST[/PATH][,OPTION=VALUE...] over HTTPS on every node (swarmpy extension)",
+        "Add or replace a route, HOST[/PATH][,OPTION=VALUE...] (swarmpy extension)",
+        "Remove a route by its HOST[/PATH] (swarmpy extension)",
+        ROUTES,
     ),
     (
         "secret",

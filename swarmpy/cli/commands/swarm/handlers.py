@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
@@ -64,6 +65,7 @@ def init(parsed: ParsedArgs) -> int:
     availability = _availability(parsed)
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
+    apply_route_settings(spec, parsed)
     if parsed.has("autolock"):
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
@@ -219,6 +221,7 @@ def update(parsed: ParsedArgs) -> int:
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
+    apply_route_settings(spec, parsed)
     client.call("POST", "/swarm/update", spec, query=update_query(cluster))
     echo("Swarm updated.")
     if parsed.get_bool("autolock") and not locked:

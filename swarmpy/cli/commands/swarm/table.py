@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.service.routes import SETTING_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
 
@@ -40,6 +41,7 @@ SPEC_FLAGS = (
         field="Dispatcher.HeartbeatPeriod",
     ),
     EXTERNAL_CA,
+    *SETTING_FLAGS,
     Flag(
         "max-snapshots",
         UINT,

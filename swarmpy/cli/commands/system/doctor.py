@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -17,7 +18,7 @@ from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, SHUTDOWN_UNIT, STATE_DIR, UNIT, engine_config
-from swarmpy.model import rsync
+from swarmpy.model import haproxy, rsync
 
 ENGINE_HOST = "unix:///var/run/docker.sock"
 
@@ -119,6 +120,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         libnftables=probe.has_libnftables(),
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
+        haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
         buildx=probe.output("docker", "buildx", "version") is not None,
         engine=engine,
         engine_error=engine_error,
@@ -131,3 +133,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         clock_synchronized=probe.clock_synchronized(),
         lacks_shutdown_unit=probe.is_active(UNIT.name) and not probe.is_active(SHUTDOWN_UNIT.name),
     )
+
+
+def _haproxy_path() -> str:
+    return shutil.which("haproxy", path=haproxy.SEARCH_PATH) or "haproxy"

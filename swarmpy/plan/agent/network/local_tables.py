@@ -248,7 +248,10 @@ def desired_mesh(
     ipv6 = bool(_first_address(6, node.addresses))
     udp = {PROBE_PORT, table.port, encrypted_port(table.port)}
     reserved = {"tcp": reserved_ports, "udp": udp}
-    ports = [port for port in table.ports if port.published not in reserved.get(port.protocol, ())]
+    ports = [
+        port for port in (*table.ports, *_proxy_ports(table))
+        if port.published not in reserved.get(port.protocol, ())
+    ]  # fmt: skip
     return MeshTable(
         network_id=table.id,
         addresses=node.addresses,
@@ -257,6 +260,13 @@ def desired_mesh(
         ),
         hosts=tuple(sorted((port.protocol, port.published, port.host) for port in ports)),
     )
+
+
+def _proxy_ports(table: NetworkTable) -> list[PublishedPort]:
+    """Return the ports of the routes' proxy. They have no backends, so the namespace delivers them to it."""
+    numbers = {table.routing.http_port, table.routing.https_port} if table.routing else set()
+    numbers -= {port.published for port in table.ports if port.protocol == "tcp"}
+    return [PublishedPort(service_id="-", protocol="tcp", published=one, target=one) for one in numbers]
 
 
 def _mesh_port(port: PublishedPort, serving: list[Endpoint], node_id: str, *, ipv6: bool) -> MeshPort:

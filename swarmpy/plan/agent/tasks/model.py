@@ -67,6 +67,7 @@ class Container(msgspec.Struct, frozen=True):
     link_error: str = ""
     """Why it must be stopped after permanently losing a network link, or ""."""
     image_volumes: tuple[str, ...] = ()
+    exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
 
     @property

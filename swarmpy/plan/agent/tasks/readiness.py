@@ -1,19 +1,22 @@
 """Port-based readiness for tasks without a health check.
 
 Such a task would otherwise get traffic as soon as its process exists, and connections would be refused until
-it listens. A task that publishes TCP ports therefore stays in STARTING until every target port has a listener
-in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker.
+it listens. A task that has routes or publishes TCP ports therefore stays in STARTING until every target port
+has a listener in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import SECOND, endpoint_view
 from swarmpy.model.syntax.durations import parse_duration
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
 
 LABEL = "io.swarmpy.listen-wait"
 """Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""
@@ -73,6 +76,25 @@ def awaited_ports(endpoint: str) -> frozenset[int]:
     )
 
 
+def _routes(assigned: AssignedTask) -> list[Route]:
+    """Return the routes that lead to the task."""
+    if not endpoint_view(assigned.endpoint).routed:
+        return []
+    from swarmpy.model.labels.routes import routes_of
+
+    return [route for route in routes_of(assigned.service_labels) if not route.redirect]
+
+
+def route_port_error(assigned: AssignedTask, exposed: Sequence[int]) -> str:
+    """Return why the task cannot serve its routes with a container that exposes these ports, or ""."""
+    return next(filter(None, (route.port_error(exposed) for route in _routes(assigned))), "")
+
+
+def _task_ports(assigned: AssignedTask, exposed: Sequence[int]) -> frozenset[int]:
+    routed = {route.port or (exposed[0] if exposed else 0) for route in _routes(assigned)}
+    return awaited_ports(assigned.endpoint) | routed - {0}
+
+
 class StartedContainer(Protocol):
     """A container with a live process. Implemented by `model.Container`."""
 
@@ -92,13 +114,17 @@ class StartedContainer(Protocol):
     def sockets(self) -> SocketState:
         """The observed state of its sockets."""
 
+    @property
+    def exposed_ports(self) -> tuple[int, ...]:
+        """The TCP ports that it exposes."""
+
 
 def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | str:
     """Return the ports to wait for, a warning if the wait timed out, or "" if the container is ready."""
-    closed, remaining = missing_ports(assigned, one.health, one.sockets)
+    closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
     if not closed:
         return ""
-    ports = awaited_ports(assigned.endpoint)
+    ports = _task_ports(assigned, one.exposed_ports)
     return (
         AwaitPorts(assigned.id, one.id, one.pid, ports, remaining)
         if remaining
@@ -106,7 +132,9 @@ def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | s
     )
 
 
-def missing_ports(assigned: AssignedTask, health: str, sockets: SocketState) -> tuple[frozenset[int], float]:
+def missing_ports(
+    assigned: AssignedTask, health: str, sockets: SocketState, exposed: Sequence[int] = ()
+) -> tuple[frozenset[int], float]:
     """Return the ports that have no listener yet, and the seconds left to wait for them.
 
     A health check (`health` is not "") takes precedence and disables the wait.
@@ -114,7 +142,7 @@ def missing_ports(assigned: AssignedTask, health: str, sockets: SocketState) -> 
     timeout = wait_timeout(assigned.service_labels)
     if health or sockets.unreadable or not timeout:
         return frozenset(), 0.0
-    return awaited_ports(assigned.endpoint) - sockets.ports, max(0.0, timeout - sockets.elapsed)
+    return _task_ports(assigned, exposed) - sockets.ports, max(0.0, timeout - sockets.elapsed)
 
 
 def format_ports(ports: Iterable[int]) -> str:

@@ -15,6 +15,7 @@ import msgspec
 
 from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
@@ -166,6 +167,8 @@ def _plan_wanted(
     if container is None:
         return _plan_missing(now, node_state, local)
     if container.alive:
+        if local.status.state < TaskState.RUNNING and container.pid:  # a mere listing has no exposed ports
+            violation = violation or readiness.route_port_error(local.assigned, container.exposed_ports)
         return _plan_alive(now, local, container, violation)
     if container.state == "created":
         return _plan_created(now, node_state, local, container)
@@ -232,6 +235,7 @@ def _next_status(
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
         image_volumes=container.image_volumes if container.alive else (),
+        exposed_ports=container.exposed_ports[:MAX_EXPOSED_PORTS] if container.alive else (),
     )
 
 

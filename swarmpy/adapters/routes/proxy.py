@@ -1,0 +1,266 @@
+"""The `Proxy` port on HAProxy.
+
+Servers change through the runtime API. Any other change is a reload, after which the old worker only finishes
+its requests. The files always hold the whole state, and the running process is compared with them, so a
+restarted daemon adopts it without a reload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import TypeVar
+
+from swarmpy.adapters.routes import certificates, runtime
+from swarmpy.adapters.routes import config as files
+from swarmpy.adapters.routes.process import MasterProcess
+from swarmpy.model.routes import LATENCY_BOUNDS_MS, AccessEntry, Backend, BackendCounters, ProxyConfig, Server
+from swarmpy.ports.routes import ProxyError
+
+T = TypeVar("T")
+logger = logging.getLogger(__name__)
+
+LOAD_TIMEOUT = 30.0
+POLL_INTERVAL = 0.02
+MAX_SILENCE = 20.0
+"""Seconds for which a running process may fail to answer before it is replaced."""
+KEPT_LOG_LINES = 2000
+"""Lines of the access log that are carried over a reload."""
+_SHOW_LOG = f"show events {files.ACCESS_RING}"
+
+
+class HAProxy:
+    """Runs HAProxy with its files in `directory`, which must be on a tmpfs."""
+
+    def __init__(self, directory: Path) -> None:
+        self._process, self._worker_socket = MasterProcess(directory), directory / files.WORKER_SOCKET
+        self._lock = asyncio.Lock()
+        self._written: tuple[ProxyConfig, str, certificates.StoredCertificates] | None = None
+        """What the files hold, with its generation."""
+        self._synced: tuple[ProxyConfig, int] | None = None
+        """The configuration whose servers the current worker has, and that worker's PID."""
+        self._retired: dict[int, set[runtime.ServerKey]] = {}
+        """By worker, the servers that are no longer wanted but still have connections."""
+        self._silent_since: float | None = None
+        self._earlier_counts = Counter[tuple[str, str]]()
+        self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
+
+    async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
+        """See `Proxy.apply`."""
+        async with self._lock:
+            running = self._process.runs_in(namespace)
+            if not running or self._written is None or self._written[0] != config:
+                self._written = await _in_thread(lambda: self._write(config))
+            _, generation, stored = self._written
+            if not running or await self._is_hung():
+                await self._start(namespace, generation)
+            try:
+                if (await self._identify())[1] != generation:
+                    await self._reload(generation)
+            except ProxyError:
+                with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
+                    await self._sync_servers(config)
+                raise
+            await self._sync_servers(config)
+            return stored.unusable
+
+    def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
+        process = self._process
+        process.prepare()
+        stored = certificates.store(process, config.certificates) if config.certificates else None
+        stored = stored or certificates.load(process)
+        ipv6 = os.path.exists("/proc/net/if_inet6")
+        rendered = files.render(config, str(process.directory), stored.paths, stored.thumbprint, ipv6=ipv6)
+        for name, text in rendered.files.items():
+            process.write(name, text.encode())
+        return config, rendered.generation, stored
+
+    # ------------------------------------------------------------ the process
+
+    def is_running(self) -> bool:
+        """See `Proxy.is_running`."""
+        return bool(self._process.pid())
+
+    async def _start(self, namespace: str, generation: str) -> None:
+        await _in_thread(self._process.kill)  # a leftover would keep its ports or its namespace
+        self._synced, self._retired, self._silent_since = None, {}, None
+        await _in_thread(lambda: self._process.start(namespace))
+        await self._wait_loaded(generation)
+        logger.info("started HAProxy: pid=%d", self._process.pid())
+
+    async def _identify(self) -> tuple[int, str]:
+        """Return the current worker's PID and generation."""
+        info = dict(line.partition(": ")[::2] for line in await runtime.ask(self._worker_socket, "show info"))
+        if not info.get("Pid", "").isdigit():
+            raise ProxyError("HAProxy closed the connection without an answer")
+        return int(info["Pid"]), info.get("description", "")
+
+    async def _is_hung(self) -> bool:
+        """Return whether the worker has been silent for too long. Raises ProxyError until then."""
+        now = asyncio.get_running_loop().time()
+        try:
+            await self._identify()
+        except ProxyError:
+            self._silent_since = self._silent_since or now
+            if now - self._silent_since < MAX_SILENCE:
+                raise
+            return True
+        self._silent_since = None
+        return False
+
+    async def _reload(self, generation: str) -> None:
+        await _in_thread(self._process.check)
+        counts, log = await self._read_counts(), await runtime.ask(self._worker_socket, _SHOW_LOG)
+        await _in_thread(self._process.reload)
+        await self._wait_loaded(generation)
+        self._earlier_counts += counts
+        self._earlier_log += log
+
+    async def _wait_loaded(self, generation: str) -> None:
+        """Wait until the new worker and the master answer. The master ignores signals until then."""
+        try:
+            async with asyncio.timeout(LOAD_TIMEOUT):
+                while not await self._has_loaded(generation):  # noqa: ASYNC110  HAProxy sends no notice
+                    await asyncio.sleep(POLL_INTERVAL)
+        except TimeoutError:
+            raise ProxyError(f"HAProxy did not load its configuration within {LOAD_TIMEOUT:g} s") from None
+
+    async def _has_loaded(self, generation: str) -> bool:
+        with suppress(ProxyError):
+            pid, loaded = await self._identify()
+            return loaded == generation and pid in await self._workers()
+        return False
+
+    async def _workers(self) -> list[int]:
+        return runtime.parse_workers(await runtime.ask(self._process.socket, "show proc"))
+
+    async def stop(self) -> None:
+        """See `Proxy.stop`."""
+        async with self._lock:
+            self._written, self._synced, self._retired = None, None, {}
+            self._earlier_counts.clear()
+            self._earlier_log.clear()
+            await _in_thread(self._process.remove)
+
+    # ------------------------------------------------------------ servers
+
+    async def _sync_servers(self, config: ProxyConfig) -> None:
+        current, _ = await self._identify()
+        if self._synced == (config, current) and not any(self._retired.values()):
+            return
+        self._synced = None
+        wanted = {
+            (backend.name, files.server_name(server)): (backend, server)
+            for backend in config.backends for server in backend.servers
+        }  # fmt: skip
+        retired = {current: await self._set_servers(current, wanted)}
+        for pid in await self._workers():
+            if pid != current:
+                retired[pid] = await self._sessions(pid) - wanted.keys()
+        self._synced, self._retired = (config, current), retired
+
+    async def _set_servers(
+        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]
+    ) -> set[runtime.ServerKey]:
+        """Give the current worker these servers, additions first. Return those that it still has besides."""
+
+        async def run(*commands: str) -> list[str]:
+            return await runtime.ask_worker(self._process.socket, pid, commands)
+
+        present = runtime.parse_servers(await run("show servers state"))
+        commands: list[str] = []
+        for key, (backend, server) in wanted.items():
+            if key not in present:
+                commands.append(f"add server {'/'.join(key)} {files.server_arguments(backend, server)}")
+                commands += [f"enable dynamic-cookie backend {backend.name}"] * backend.route.sticky
+            if not present.get(key):
+                commands.append(f"enable server {'/'.join(key)}")
+        for key in sorted(present.keys() - wanted.keys()):
+            commands += [f"{verb} server {'/'.join(map(files.word, key))}" for verb in ("disable", "del")]
+        if commands:
+            replies = await run(*commands)
+            present = runtime.parse_servers(await run("show servers state"))
+            if {key for key, enabled in present.items() if enabled} != wanted.keys():
+                raise ProxyError(f"HAProxy did not accept a change of servers: {' '.join(replies)[:300]}")
+        return present.keys() - wanted.keys()
+
+    async def _sessions(self, pid: int) -> set[runtime.ServerKey]:
+        return runtime.parse_sessions(await runtime.ask_worker(self._process.socket, pid, ["show sess"]))
+
+    async def busy_tasks(self) -> frozenset[str]:
+        """See `Proxy.busy_tasks`."""
+        busy: set[runtime.ServerKey] = set()
+        for pid, retired in list(self._retired.items()):
+            if retired:
+                busy |= retired & await self._sessions(pid)
+        return frozenset(server.rpartition(".")[0] for _, server in busy)
+
+    # ------------------------------------------------------------ reports
+
+    async def _read_counts(self) -> Counter[tuple[str, str]]:
+        return runtime.parse_counters(
+            await runtime.ask(self._worker_socket, "show stat -1 2 -1"),
+            await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}"),
+        )
+
+    async def counters(self) -> Mapping[str, BackendCounters]:
+        """See `Proxy.counters`. Requests that end in a worker from before a reload are not counted."""
+        async with self._lock:
+            if self._written is None or not self._process.pid():
+                return {}
+            counts, backends = self._earlier_counts + await self._read_counts(), self._written[0].backends
+        return {
+            one.name: BackendCounters(
+                one.service,
+                one.route.address,
+                tuple(counts[one.name, f"{status}xx"] for status in range(1, 6)),
+                tuple(counts[one.name, str(bucket)] for bucket in range(len(LATENCY_BOUNDS_MS) + 1)),
+            )
+            for one in backends
+        }
+
+    async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
+        """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""
+        for entry in filter(None, map(runtime.parse_access, list(self._earlier_log))):
+            yield entry
+        while follow or self._process.pid():
+            async with aclosing(self._worker_log(follow=follow)) as lines:
+                async for line in lines:
+                    if parsed := runtime.parse_access(line):
+                        yield parsed
+            if not follow:
+                return
+            await asyncio.sleep(1)
+
+    async def _worker_log(self, *, follow: bool) -> AsyncGenerator[str]:
+        """Yield the current worker's log. With `follow`, go on until another worker has replaced it."""
+        if not follow:
+            for line in await runtime.ask(self._worker_socket, _SHOW_LOG):
+                yield line
+            return
+        with suppress(ProxyError):
+            async with self._lock:
+                pid, _ = await self._identify()
+            async with aclosing(runtime.follow(self._worker_socket, _SHOW_LOG)) as lines:
+                async for text in lines:
+                    if text:
+                        yield text
+                    elif (await self._identify())[0] != pid:
+                        return
+
+
+async def _in_thread(job: Callable[[], T]) -> T:
+    """Run `job` to its end even if the caller is cancelled, so that no two jobs overlap."""
+    future = asyncio.ensure_future(asyncio.to_thread(job))
+    try:
+        return await asyncio.shield(future)
+    except asyncio.CancelledError:
+        await asyncio.gather(future, return_exceptions=True)
+        raise
+    except OSError as error:
+        raise ProxyError(f"cannot run HAProxy: {error}") from None

@@ -1,0 +1,105 @@
+"""HAProxy's runtime API: sending commands over its Unix sockets, and parsing the replies."""
+
+from __future__ import annotations
+
+import asyncio
+import csv
+import re
+from collections import Counter
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+
+from swarmpy.model.routes import AccessEntry
+from swarmpy.ports.routes import ProxyError
+
+TIMEOUT = 5.0
+COMMANDS_PER_LINE = 40
+"""A line must fit into HAProxy's buffer of 16 KiB."""
+ServerKey = tuple[str, str]
+"""The names of a backend and of one of its servers."""
+_ACCESS_LINE = re.compile(
+    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (.*)", re.ASCII
+)
+
+
+@asynccontextmanager
+async def _connected(socket: Path) -> AsyncGenerator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    try:
+        reader, writer = await asyncio.open_unix_connection(socket)
+        with closing(writer):
+            yield reader, writer
+    except TimeoutError:
+        raise ProxyError(f"HAProxy did not answer within {TIMEOUT:g} s") from None
+    except (OSError, ValueError) as error:
+        raise ProxyError(f"cannot query HAProxy: {error}") from None
+
+
+async def ask(socket: Path, command: str) -> list[str]:
+    """Return the lines of a command's reply. Raises ProxyError."""
+    async with _connected(socket) as (reader, writer), asyncio.timeout(TIMEOUT):
+        writer.write(f"{command}\n".encode())
+        writer.write_eof()  # otherwise the master waits for more commands
+        return [line for line in (await reader.read()).decode(errors="replace").split("\n") if line]
+
+
+async def follow(socket: Path, command: str) -> AsyncGenerator[str]:
+    """Yield the lines of `show events` as they arrive, and "" for each idle second. Raises ProxyError."""
+    async with _connected(socket) as (reader, writer):
+        writer.write(f"{command} -w\n".encode())
+        while not reader.at_eof():
+            line = b""
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    line = await reader.readline()
+            yield line.decode(errors="replace").rstrip("\n")
+
+
+async def ask_worker(master: Path, pid: int, commands: Sequence[str]) -> list[str]:
+    """Run commands in one worker. Only the master can reach the workers from before a reload."""
+    lines: list[str] = []
+    for start in range(0, len(commands), COMMANDS_PER_LINE):
+        batch = commands[start : start + COMMANDS_PER_LINE]
+        lines += await ask(master, "; ".join(f"@!{pid:d} {command}" for command in batch))
+    return lines
+
+
+def parse_workers(lines: Sequence[str]) -> list[int]:
+    """Parse `show proc` into the workers' PIDs, the current one first."""
+    return [int(match[1]) for line in lines if (match := re.match(r"(\d{1,9}) +worker ", line, re.ASCII))]
+
+
+def parse_servers(lines: Sequence[str]) -> dict[ServerKey, bool]:
+    """Parse `show servers state` into whether each of the routes' servers is enabled."""
+    matches = (re.match(r"\d+ (\S+:\S+) \d+ (\S+) \S+ \d+ (\d+) ", line) for line in lines)
+    return {(match[1], match[2]): match[3] == "0" for match in matches if match}
+
+
+def parse_sessions(lines: Sequence[str]) -> set[ServerKey]:
+    """Parse `show sess` into the servers that have a request in progress."""
+    matches = (re.search(r" be=(\S+:\S+) srv=(\S+\.\d+) ", line) for line in lines)
+    return {(match[1], match[2]) for match in matches if match}
+
+
+def parse_counters(stats: Sequence[str], table: Sequence[str]) -> Counter[tuple[str, str]]:
+    """Parse `show stat` and the latency table into counts by backend and "2xx" or a bucket's number."""
+    counts = Counter[tuple[str, str]]()
+    for row in csv.DictReader(stats):
+        for status in range(1, 6):
+            counts[row["# pxname"], f"{status}xx"] = int(row[f"hrsp_{status}xx"] or 0)
+    for line in table:
+        if match := re.search(r" key=(\S+)/(\d+) .*http_req_cnt=(\d+)", line):
+            counts[match[1], match[2]] = int(match[3])
+    return counts
+
+
+def parse_access(line: str) -> AccessEntry | None:
+    """Parse a line of the access log. Returns None for one that is not about an HTTP request."""
+    if (match := _ACCESS_LINE.fullmatch(line)) is None:
+        return None
+    start, client, method, host, status, size, duration, backend, server, path = match.groups()
+    return AccessEntry(
+        at=int(start) * 1_000_000, client=client, method=method, host=host, path=path, status=int(status),
+        size=int(size), duration_ms=max(0, int(duration)), service=backend.rpartition(":")[0],
+        task_id=server.rpartition(".")[0],
+    )  # fmt: skip

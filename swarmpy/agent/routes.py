@@ -1,0 +1,132 @@
+"""Keeps the node's HTTP proxy in line with the ingress network's table. Idle while there is no route.
+
+It runs beside the network reconciler, so that a slow proxy delays no kernel update. The reconciler's
+acknowledgements pass through it, because a task may be stopped only when the proxy has let go of it too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.model.network.tables import NetworkTable
+from swarmpy.ports import NetworkPorts
+from swarmpy.ports.routes import Proxy, ProxyError
+
+if TYPE_CHECKING:
+    from swarmpy.model.routes import Certificates, ProxyConfig
+
+logger = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 0.5
+"""Seconds between checks that the proxy is running, and of the requests to draining tasks."""
+
+
+class RouteProxy:
+    """Drives the proxy. `on_applied` gets the arguments of `Session.report_applied`."""
+
+    def __init__(
+        self,
+        ports: NetworkPorts,
+        source: Callable[[], NetworkReconciler],
+        on_applied: Callable[[int, tuple[str, ...]], None],
+    ) -> None:
+        self._ports, self._source, self._on_applied = ports, source, on_applied
+        self.proxy: Proxy | None = None
+        """None while the node has no routes."""
+        self.problems: tuple[str, ...] = ()
+        self._certificates: Certificates | None = None
+        self._planned: tuple[NetworkTable, ProxyConfig] | None = None
+        self._seq = self._session_number = 0
+        self._wake = asyncio.Event()
+
+    def set_certificates(self, certificates: Certificates) -> None:
+        """Replace all certificates. Until the first call, the proxy keeps those that it has."""
+        self._certificates, self._planned = certificates, None
+        self.changed()
+
+    def begin_session(self) -> None:
+        """Forget the last session's sequence number."""
+        self._seq = 0
+        self._session_number += 1
+
+    def changed(self) -> None:
+        """Request a pass, after a change to the tables."""
+        if self.proxy is not None or self._table() is not None:
+            self._wake.set()
+
+    def tables_applied(self, seq: int) -> None:
+        """Acknowledge `seq`, which is in effect in the kernel, as soon as the proxy has it too."""
+        if self.proxy is None and self._table() is None:
+            self._on_applied(seq, ())
+        elif seq != self._seq:
+            self._seq = seq
+            self._wake.set()
+
+    def _table(self) -> NetworkTable | None:
+        tables = self._source().effective_tables.values() if self._ports.proxy else ()
+        return next((table for table in tables if table.routing), None)
+
+    async def run(self) -> None:
+        """Reconcile until cancelled. The proxy is left running."""
+        if (host := self._ports.proxy) is None:
+            return
+        if self.proxy is None and host.in_use():
+            self.proxy = host.open()
+        while True:
+            self._wake.clear()
+            if self.proxy is None and self._table() is not None:
+                self.proxy = host.open()
+            if self.proxy is not None:
+                await self._reconcile(self.proxy)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL if self.proxy else None):
+                    await self._wake.wait()
+
+    async def _reconcile(self, proxy: Proxy) -> None:
+        seq, session, table = self._seq, self._session_number, self._table()
+        if (
+            table is not None
+            and table.id not in (self._source().links.cached or ())
+            and not proxy.is_running()
+        ):
+            return  # the reconciler has yet to create the namespace
+        busy = frozenset[str]()
+        try:
+            if table is not None:
+                unusable = await proxy.apply(self._ports.overlay.namespace(table.id), self._config(table))
+                self._report(
+                    *(f"cannot use the certificate of {host}: {why}" for host, why in unusable.items())
+                )
+                busy = await proxy.busy_tasks()
+            elif self._source().complete:
+                await proxy.stop()
+                self.proxy, self._planned, self.problems = None, None, ()
+        except ProxyError as error:
+            self._report(str(error))
+            if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
+                return
+        if seq and session == self._session_number:
+            self._on_applied(seq, tuple(sorted(busy)))
+
+    def _config(self, table: NetworkTable) -> ProxyConfig:
+        from swarmpy.plan.routes.proxy import proxy_config
+
+        if self._planned is None or self._planned[0] is not table:
+            self._planned = table, proxy_config(table, self._certificates)
+        return self._planned[1]
+
+    def _report(self, *problems: str) -> None:
+        for problem in sorted(set(problems) - set(self.problems)):
+            logger.warning("route proxy problem: error=%s", problem)
+        self.problems = problems
+
+    async def wipe(self) -> None:
+        """Stop the proxy and delete its certificates. The tables must have been cleared."""
+        self._certificates = None
+        if self.proxy is not None:
+            await self._reconcile(self.proxy)

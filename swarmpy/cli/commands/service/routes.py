@@ -1,0 +1,69 @@
+"""`--route` and its `-add` and `-rm` forms, and the cluster's `--route-*` settings."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from swarmpy.cli.parser.definitions import CommandError, Flag, FlagType, ParsedArgs
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
+
+_RESET = "none"
+
+
+def _parse(text: str) -> tuple[Route, ...]:
+    from swarmpy.model.labels import routes
+
+    return routes.parse(text)
+
+
+ROUTES = FlagType("route", _parse, many=True)
+
+
+def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    """Edit the label. Raises CommandError for the removal of a route that the service does not have."""
+    if not parsed.has("route", "route-add", "route-rm"):
+        return
+    from swarmpy.model.labels import routes
+
+    labels = spec["Labels"] = spec.get("Labels") or {}
+    current = {route.address: route for route in routes.routes_of(labels)}
+    present = ", ".join(current) or "none"
+    for address in sorted({route.address for entry in parsed.get_list("route-rm") for route in entry}):
+        if current.pop(address, None) is None:
+            raise CommandError(f"--route-rm: {address} is not a route of the service; it has: {present}")
+    added = [route for flag in ("route", "route-add") for entry in parsed.get_list(flag) for route in entry]
+    for address in (route.address for route in added):
+        current.pop(address, None)
+    labels[routes.LABEL] = routes.format_routes([*current.values(), *added])
+    if not labels[routes.LABEL]:
+        del labels[routes.LABEL]
+
+
+def _setting(name: str, metavar: str, help_text: str) -> Flag:
+    def validate(text: str) -> str:
+        from swarmpy.model.labels import routes
+
+        if text != _RESET:
+            routes.SETTINGS[name](text)
+        return text
+
+    return Flag(name, FlagType(metavar, validate), f'{help_text} ("{_RESET}" to reset; swarmpy extension)')
+
+
+SETTING_FLAGS = (
+    _setting("route-http-port", "port", "Port on which every node serves routes over HTTP, by default 80"),
+    _setting("route-https-port", "port", "Port on which every node serves routes over HTTPS, by default 443"),
+    _setting("route-proxy-protocol", "networks", "Load balancers that send the PROXY protocol to routes"),
+    _setting("route-trusted-proxies", "networks", "Proxies whose X-Forwarded-For and -Proto routes believe"),
+)
+
+
+def apply_route_settings(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    """Set or remove the cluster's label for each setting that was given."""
+    for name in (flag.name for flag in SETTING_FLAGS if parsed.has(flag.name)):
+        labels = spec["Labels"] = spec.get("Labels") or {}
+        labels[f"io.swarmpy.{name}"] = parsed.values[name]
+        if parsed.values[name] == _RESET:
+            del labels[f"io.swarmpy.{name}"]

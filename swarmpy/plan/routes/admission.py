@@ -1,0 +1,122 @@
+"""Admission of routes and of the cluster's route settings. All checks raise ClusterError."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarmpy.model.labels.routes import Settings, parse_settings
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import Port, ServiceSpec, SwarmSpec
+from swarmpy.plan import features
+from swarmpy.plan.allocator import ports
+from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.routes.catalog import cluster_settings
+from swarmpy.state.snapshot import ClusterState
+
+_CHANGE_PORTS = "give routes other ports with 'swarmpy swarm update --route-http-port N --route-https-port N'"
+
+
+def check_service(state: ClusterState, spec: ServiceSpec) -> None:
+    """Check a service that has routes, or that publishes ports while another has routes."""
+    settings = cluster_settings(state)
+    others = [one for one in state.services.rows.values() if one.name != spec.name]
+    _check_published(_numbers(settings), spec.name, spec.ports)
+    if not spec.routes:
+        return
+    if any(network.target in ("host", "bridge") for network in spec.task_template.networks):
+        raise InvalidArgument(
+            "a service on the host or bridge network cannot have routes: use an overlay network, or none"
+        )
+    if state.ingress_network() is None:
+        raise FailedPrecondition(
+            "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
+        )
+    _check_claims(spec, others)
+    _check_default_port(state, spec)
+    if not ports.has_routes(state):
+        _check_free(state, _numbers(settings), others)
+
+
+def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
+    """Check the route settings in a new cluster spec."""
+    try:
+        settings = parse_settings(spec.labels)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    current = cluster_settings(state)
+    if settings != current:
+        features.require(state, [features.ROUTES])  # any version can store a label, so no use is recorded
+    if ports.has_routes(state):
+        _check_free(state, _numbers(settings) - _numbers(current), state.services)
+
+
+def _numbers(settings: Settings) -> set[int]:
+    return {settings.http_port, settings.https_port}
+
+
+def _check_published(numbers: Collection[int], service: str, published: Iterable[Port]) -> None:
+    for port in published:
+        if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
+            raise InvalidArgument(
+                f"port {port.published_port} cannot both serve routes and be published by service {service}: "
+                f"publish another port, or {_CHANGE_PORTS}"
+            )
+
+
+def _check_free(state: ClusterState, numbers: set[int], services: Iterable[Service]) -> None:
+    """Refuse ports that are in use: the routing mesh would take their connections away on every node."""
+    for service in services:
+        _check_published(numbers, service.name, (*service.ports, *service.requested.view.ports))
+    for (protocol, number), purpose in sorted(ports.reserved_ports(state).items()):
+        if protocol == "tcp" and number in numbers:
+            raise InvalidArgument(f"routes cannot use port {number}, which is for {purpose}: {_CHANGE_PORTS}")
+    for conflict in host_conflicts.route_conflicts(host_conflicts.hosts_of(state), numbers):
+        raise FailedPrecondition(f"{conflict.what}; {conflict.help}")
+
+
+def _check_claims(spec: ServiceSpec, others: Iterable[Service]) -> None:
+    addresses = {route.address for route in spec.routes}
+    tls = {route.host: route.tls_text for route in spec.routes}
+    for other in others:
+        for route in (*other.view.routes, *other.requested.view.routes):
+            if route.address in addresses:
+                raise AlreadyExists(
+                    f"route {route.address} already leads to service {other.name}: remove it there, or use "
+                    "another host or path"
+                )
+            if tls.get(route.host, route.tls_text) != route.tls_text:
+                raise InvalidArgument(
+                    f"service {other.name} serves {route.host} with tls={route.tls_text}, and a host has one "
+                    "certificate: use the same value, or first remove that service's route"
+                )
+
+
+def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a new route whose port is known to be unclear. Otherwise the first task to start says so."""
+    if (service := state.service_named(spec.name)) is None:
+        return
+    added = [route for route in spec.routes if route not in service.view.routes]
+    for task in (state.task_map_of(service.id) or {}).values():
+        same_image = task.view.container.image == spec.task_template.container.image
+        if same_image and task.desired == task.status.state == TaskState.RUNNING:
+            for error in filter(None, (route.port_error(task.status.exposed_ports) for route in added)):
+                raise InvalidArgument(error)
+
+
+def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn about what keeps a service's routes from answering every request."""
+    if old is None or not old.view.routes:
+        level = features.ROUTES.level
+        outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
+        if outdated:
+            yield f"these nodes serve no routes until they are upgraded: {', '.join(outdated)}"
+        return
+    spec = new.view
+    at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
+    if old.spec_version != new.spec_version and at_once and spec.update.order != "start-first":
+        yield (
+            "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
+            "use --update-order start-first, or more replicas"
+        )

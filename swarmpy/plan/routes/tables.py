@@ -1,0 +1,52 @@
+"""The routes' part of the ingress network's table, which the leader sends to every node."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import service_view
+from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.plan.routes.catalog import cluster_routes, cluster_settings
+from swarmpy.state.snapshot import ClusterState
+
+
+def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
+    """Return the ingress network's table with the routes, their settings and their tasks' ports."""
+    routes: dict[str, list[Route]] = {}
+    for service, route in cluster_routes(state):
+        routes.setdefault(service.id, []).append(route)
+    entries = {entry.id: entry for entry in table.services}
+    for key, own in routes.items():
+        entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
+        entries[key] = replace(entry, routes=format_routes(own))
+    endpoints = (
+        replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))
+        if one.serving and one.service_id in routes
+        else one
+        for one in table.endpoints
+    )
+    return replace(
+        table,
+        endpoints=tuple(endpoints),
+        services=tuple(entries[key] for key in sorted(entries)),
+        routing=RouteSettings(**cluster_settings(state)._asdict()),
+    )
+
+
+def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:
+    """Return `Endpoint.route_ports`. If an update changes a route's port along with the tasks, those that it
+    has yet to replace still listen on the old one. A port of 0 means that the task cannot serve the route.
+    """
+    exposed = task.status.exposed_ports
+    outdated = service.previous_spec and task.spec_version != service.spec_version
+    previous: dict[str, int] = {}
+    if outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
+        previous = {route.address: route.port for route in service_view(service.previous_spec).routes}
+    ports = {
+        route.port: previous.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
+        for route in service.view.routes
+    }
+    return tuple(sorted(pair for pair in ports.items() if pair[0] != pair[1]))

@@ -1,0 +1,111 @@
+"""A fake of the routes' proxy. It matches hosts and paths and tracks requests, but applies no options."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncGenerator, Mapping
+
+from swarmpy.model.routes import (
+    LATENCY_BOUNDS_MS,
+    AccessEntry,
+    Backend,
+    BackendCounters,
+    Certificates,
+    ProxyConfig,
+)
+from swarmpy.ports.routes import ProxyError
+
+
+class SimProxy:
+    """Implements `Proxy` and `ProxyHost`. Like the real one, it outlives the agent that drives it."""
+
+    def __init__(self) -> None:
+        self.config: ProxyConfig | None = None
+        """None while there is no process."""
+        self.certificates = Certificates()
+        self.error = ""
+        """If set, `apply` fails with it."""
+        self._in_progress: list[AccessEntry] = []
+        self._log: list[tuple[str, AccessEntry]] = []
+        self._turn = 0
+
+    def in_use(self) -> bool:
+        """See `ProxyHost.in_use`."""
+        return self.is_running()
+
+    def open(self) -> SimProxy:
+        """See `ProxyHost.open`."""
+        return self
+
+    def is_running(self) -> bool:
+        """See `Proxy.is_running`."""
+        return self.config is not None
+
+    async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
+        """See `Proxy.apply`."""
+        if self.error:
+            raise ProxyError(self.error)
+        self.config, self.certificates = config, config.certificates or self.certificates
+        return {}
+
+    async def busy_tasks(self) -> frozenset[str]:
+        """See `Proxy.busy_tasks`."""
+        servers = {server.task_id for backend in self._backends() for server in backend.servers}
+        return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - servers
+
+    async def counters(self) -> Mapping[str, BackendCounters]:
+        """See `Proxy.counters`. Every response is fast."""
+        classes = Counter((name, entry.status // 100) for name, entry in self._log)
+        return {
+            one.name: BackendCounters(
+                one.service, one.route.address, tuple(classes[one.name, status] for status in range(1, 6)),
+                (classes[one.name, 2], *[0] * len(LATENCY_BOUNDS_MS)),
+            )
+            for one in self._backends()
+        }  # fmt: skip
+
+    async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
+        """See `Proxy.access_log`."""
+        sent = 0
+        while follow or sent < len(self._log):
+            if sent < len(self._log):
+                sent += 1
+                yield self._log[sent - 1][1]
+            else:
+                await asyncio.sleep(0.1)
+
+    async def stop(self) -> None:
+        """See `Proxy.stop`."""
+        self.config, self.certificates, self._log = None, Certificates(), []
+
+    def _backends(self) -> tuple[Backend, ...]:
+        return self.config.backends if self.config else ()
+
+    def _match(self, host: str, path: str) -> Backend | None:
+        exact = [one for one in self._backends() if one.route.host == host]
+        wildcard = [one for one in self._backends() if one.route.host == f"*.{host.partition('.')[2]}"]
+        matching = (
+            one for one in exact or wildcard if f"{path}/".startswith(one.route.path.rstrip("/") + "/")
+        )
+        return max(matching, key=lambda one: len(one.route.path), default=None)
+
+    async def request(self, host: str, path: str = "/", seconds: float = 0.0) -> AccessEntry:
+        """Serve a client's request that takes `seconds`. Raises ConnectionRefusedError without a process."""
+        if self.config is None:
+            raise ConnectionRefusedError
+        backend, self._turn = self._match(host, path), self._turn + 1
+        task_id = (
+            backend.servers[self._turn % len(backend.servers)].task_id if backend and backend.servers else ""
+        )
+        status = 200 if task_id else 503 if backend else 404
+        entry = AccessEntry(
+            0, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
+        )
+        self._in_progress.append(entry)
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self._in_progress.remove(entry)
+        self._log.append((backend.name if backend else "", entry))
+        return entry

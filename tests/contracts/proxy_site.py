@@ -1,0 +1,112 @@
+"""HAProxy in a network namespace of its own, with tasks and a client on that namespace's loopback."""
+
+import asyncio
+import datetime
+import json
+import socket
+from dataclasses import dataclass, field
+
+from aiohttp import web
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.model.labels.routes import Settings, parse
+from swarmpy.model.routes import Backend, ProxyConfig, Server
+from swarmpy.plan.routes.proxy import backend_name
+
+TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
+DEAD = "dead"
+"""A task whose port nothing listens on."""
+
+
+def config(routes: dict[str, str], certificates=None, **settings) -> ProxyConfig:
+    """Build a configuration from route labels and the names of their tasks, separated by spaces."""
+    backends = (
+        Backend(
+            backend_name("web", route), "web", route,
+            tuple(Server(task, "127.0.0.1", TASKS.get(task, 9)) for task in tasks.split()),
+        )
+        for label, tasks in routes.items() for route in parse(label)
+    )  # fmt: skip
+    return ProxyConfig(Settings(**settings), tuple(backends), certificates)
+
+
+def self_signed(host: str) -> bytes:
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
+    name, day = x509.Name.from_rfc4514_string(f"CN={host}"), datetime.timedelta(1)
+    builder = x509.CertificateBuilder(
+        name, name, key.public_key(), x509.random_serial_number(), now - day, now + day
+    )
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+    pem = serialization.Encoding.PEM
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return builder.sign(key, hashes.SHA256()).public_bytes(pem) + private
+
+
+@dataclass
+class Reply:
+    """`status` is 0 if there was no response. `seen` is what the task received."""
+
+    status: int
+    head: str = ""
+    body: str = ""
+    seen: dict = field(default_factory=dict)
+
+    @property
+    def task(self) -> str:
+        return self.seen.get("task", "")
+
+
+class Site:
+    def __init__(self, namespace: str) -> None:
+        self.namespace = namespace
+        self.entered, self.release = asyncio.Event(), asyncio.Event()
+        """A request for /slow has reached its task, and may finish."""
+        self._runner = web.ServerRunner(web.Server(self._handle), shutdown_timeout=0.1)
+
+    def socket(self) -> socket.socket:
+        return run_in_netns(self.namespace, socket.socket)
+
+    async def start(self) -> None:
+        await self._runner.setup()
+        for port in TASKS.values():
+            (listener := self.socket()).bind(("127.0.0.1", port))
+            await web.SockSite(self._runner, listener).start()
+
+    async def stop(self) -> None:
+        self.release.set()
+        await self._runner.cleanup()
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        port = request.transport.get_extra_info("sockname")[1]
+        if request.path == "/ws":
+            await (connection := web.WebSocketResponse()).prepare(request)
+            async for message in connection:
+                await connection.send_str(message.data)
+            return connection
+        if request.path == "/events":
+            await (stream := web.StreamResponse(headers={"Content-Type": "text/event-stream"})).prepare(
+                request
+            )
+            await stream.write(b"data: first\n\n")
+            await self.release.wait()
+            return stream
+        if request.path == "/slow":
+            self.entered.set()
+            await self.release.wait()
+        seen = {key.lower(): ",".join(request.headers.getall(key)) for key in request.headers}
+        task = next(name for name, number in TASKS.items() if number == port)
+        return web.json_response(
+            {**seen, "task": task, "path": request.raw_path, "size": len(await request.read())}
+        )
+
+    async def curl(self, url: str, *options: str, to: str = "127.0.0.1") -> Reply:
+        process = await asyncio.create_subprocess_exec(
+            "nsenter", f"--net={self.namespace}", "curl", "-sik", "--noproxy", "*", "--path-as-is", "-m", "60",
+            "--connect-to", f"::{to}:", *options, url, stdout=asyncio.subprocess.PIPE,
+        )  # fmt: skip
+        head, _, body = (await process.communicate())[0].decode().partition("\r\n\r\n")
+        seen = json.loads(body) if body.startswith("{") else {}
+        return Reply(int(head.split()[1]) if head else 0, head, body, seen)

@@ -1,0 +1,402 @@
+"""Contract tests for ports.routes.Proxy, and tests of what HAProxy does with a route's options."""
+
+import asyncio
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from contextlib import aclosing
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from swarmpy.adapters.routes import runtime
+from swarmpy.adapters.routes.process import MasterProcess
+from swarmpy.adapters.routes.proxy import HAProxy
+from swarmpy.model.routes import Certificates
+from swarmpy.ports.routes import ProxyError
+from swarmpy.sim.fakes.routes import SimProxy
+from tests.contracts.proxy_site import DEAD, Reply, Site, config, self_signed
+
+root = pytest.mark.root
+PASSWORD = (
+    "ann:$6$saltsalt$TVLlQcbpFVof5W3Yz4DTP6gRstiNuHwwTt6GLc1E5n0U0aDehy0S5knV8wiOQSpT0Y77vwPZN.Pq.H91p5hVO1"
+)
+"""The password is "secret"."""
+
+
+class Real(Site):
+    def __init__(self, namespace: str, directory: Path) -> None:
+        super().__init__(namespace)
+        self.directory, self.process = directory, MasterProcess(directory)
+        self.proxy = HAProxy(directory)
+
+    async def apply(self, routes, certificates=None, **settings):
+        return await self.proxy.apply(self.namespace, config(routes, certificates, **settings))
+
+    async def get(self, host: str, path: str = "/") -> Reply:
+        return await self.curl(f"http://{host}{path}")
+
+    async def workers(self) -> list[int]:
+        return runtime.parse_workers(await runtime.ask(self.process.socket, "show proc"))
+
+    def client(self, scheme: str = "http") -> aiohttp.ClientSession:
+        connector = aiohttp.TCPConnector(socket_factory=lambda _address: self.socket())
+        return aiohttp.ClientSession(f"{scheme}://127.0.0.1", connector=connector, headers={"Host": "a.test"})
+
+
+class Fake:
+    def __init__(self) -> None:
+        self.proxy, self.entered, self.release = SimProxy(), asyncio.Event(), asyncio.Event()
+
+    async def apply(self, routes):
+        return await self.proxy.apply("", config(routes))
+
+    async def get(self, host: str, path: str = "/") -> Reply:
+        if not self.proxy.is_running():
+            return Reply(0)
+        asyncio.get_running_loop().call_soon(self.entered.set)
+        entry = await self.proxy.request(host, path, 0.3 if path == "/slow" else 0)
+        return Reply(entry.status, seen={"task": entry.task_id})
+
+
+@pytest.fixture
+async def site(request):
+    if getattr(request, "param", "") == "fake":
+        yield Fake()
+        return
+    parent = Path(tempfile.mkdtemp())  # pytest's directories are closed to other users
+    parent.chmod(0o755)
+    (namespace := parent / "net").touch()
+    await asyncio.to_thread(
+        subprocess.run, ["unshare", f"--net={namespace}", "ip", "link", "set", "lo", "up"], check=True
+    )
+    made = Real(str(namespace), parent / "routes")
+    await made.start()
+    yield made
+    await made.proxy.stop()
+    await made.stop()
+    await asyncio.to_thread(subprocess.run, ["umount", namespace], check=True)
+    shutil.rmtree(parent)
+
+
+both = pytest.mark.parametrize("site", ["fake", pytest.param("real", marks=root)], indirect=True)
+A = "a.test,tls=off"
+
+# ---------------------------------------------------------------- the contract
+
+
+@both
+async def test_the_longest_prefix_of_the_exact_host_wins(site):
+    await site.apply(
+        {"*.a.test,tls=off;a.test,tls=off": "t1", "a.test/api,tls=off;x.a.test/api,tls=off": "t2",
+         "a.test/api/v2,tls=off": "t3", "b.test,tls=off": ""}
+    )  # fmt: skip
+    expected = {
+        "a.test/": "t1", "a.test/api": "t2", "a.test/api/": "t2", "a.test/apis": "t1", "a.test/api/v2/x": "t3",
+        "y.a.test/api": "t1", "x.a.test/api": "t2", "x.a.test/": 404, "z.y.a.test/": 404, "c.test/": 404,
+        "b.test/": 503,
+    }  # fmt: skip
+    for address, outcome in expected.items():
+        host, _, path = address.partition("/")
+        reply = await site.get(host, f"/{path}")
+        assert (reply.task or reply.status) == outcome, address
+
+
+@both
+@pytest.mark.parametrize("others", [{}, {"b.test": "t3"}], ids=["servers", "reload"])
+async def test_a_removed_task_gets_no_new_request_and_is_busy_until_its_last_ends(site, others):
+    await site.apply({A: "t1"})
+    slow = asyncio.create_task(site.get("a.test", "/slow"))
+    await site.entered.wait()
+    assert not await site.proxy.busy_tasks()
+    await site.apply({A: "t2", **others})
+    assert await site.proxy.busy_tasks() == {"t1"}
+    assert {(await site.get("a.test")).task for _ in range(3)} == {"t2"}
+    site.release.set()
+    assert (await slow).task == "t1"
+    assert not await site.proxy.busy_tasks()
+    await site.apply({A: "t1", **others})
+    assert (await site.get("a.test")).task == "t1"
+
+
+@both
+async def test_counters_and_the_access_log_survive_a_reload(site):
+    await site.apply({A: "t1"})
+    await site.get("a.test", "/one")
+    await site.apply({A: "", "b.test": "t2"})
+    await site.get("a.test", "/two")
+    counters = next(one for one in (await site.proxy.counters()).values() if one.route == "a.test")
+    assert (counters.service, counters.responses, sum(counters.latency)) == ("web", (0, 1, 0, 0, 1), 1)
+    logged = [
+        (e.host, e.path, e.status, e.service, e.task_id) async for e in site.proxy.access_log(follow=False)
+    ]
+    assert logged == [("a.test", "/one", 200, "web", "t1"), ("a.test", "/two", 503, "web", "")]
+    async with aclosing(site.proxy.access_log(follow=True)) as entries:
+        assert [(await anext(entries)).path for _ in range(2)] == ["/one", "/two"]
+        await site.get("c.test", "/three")
+        assert (await anext(entries)).status == 404
+        await site.apply({A: "t1"})
+        await site.get("a.test", "/four")
+        assert (await anext(entries)).path == "/four"
+
+
+@both
+async def test_stop_leaves_nothing(site):
+    await site.proxy.stop()
+    await site.apply({A: "t1"})
+    assert site.proxy.is_running()
+    await site.proxy.stop()
+    assert (site.proxy.is_running(), (await site.get("a.test")).status) == (False, 0)
+    assert (await site.proxy.counters(), await site.proxy.busy_tasks()) == ({}, set())
+
+
+# ---------------------------------------------------------------- the process
+
+
+@root
+async def test_it_is_unprivileged_adopted_with_its_certificates_and_restarted(site):
+    await site.apply({"a.test": "t1"}, Certificates({"a.test": self_signed("a.test")}))
+    master, workers = site.process.pid(), await site.workers()
+    for pid in (master, *workers):
+        status = await asyncio.to_thread(Path(f"/proc/{pid}/status").read_text)
+        assert "CapEff:\t0000000000000000" in status
+        assert "Uid:\t0\t" not in status
+    site.proxy = HAProxy(site.directory)
+    await site.apply({"a.test": "t2"})
+    assert (site.process.pid(), await site.workers()) == (master, workers)
+    assert (await site.curl("https://a.test")).task == "t2"
+    os.kill(master, signal.SIGKILL)
+    while site.proxy.is_running():
+        await asyncio.sleep(0.01)
+    await site.apply({"a.test": "t2"})
+    assert {(await site.curl("https://a.test")).task for _ in range(4)} == {"t2"}
+
+
+@root
+async def test_a_missing_program_is_named(site, monkeypatch):
+    monkeypatch.setattr("swarmpy.model.haproxy.SEARCH_PATH", str(site.directory))
+    with pytest.raises(ProxyError, match=r"install HAProxy 2\.6"):
+        await site.apply({A: "t1"})
+
+
+@root
+@pytest.mark.slow
+async def test_changes_fail_no_request_and_cut_no_websocket(site):
+    await site.apply({A: "t1", "ws.test,tls=off": "t3"})
+    statuses, done = [], False
+
+    async def load(client):
+        while not done:
+            async with client.post("/", data=b"x") as response:  # a POST is never retried
+                await response.read()
+                statuses.append(response.status)
+
+    async with site.client() as client, client.ws_connect("/ws", headers={"Host": "ws.test"}) as websocket:
+        clients = [asyncio.create_task(load(client)) for _ in range(4)]
+        for step in range(12):
+            certificates = Certificates({"b.test": self_signed("b.test")}) if step % 3 == 0 else None
+            await site.apply({A: f"t{step % 2 + 1}", "ws.test,tls=off": "t3", "b.test": ""}, certificates)
+            await websocket.send_str("ping")
+            assert await websocket.receive_str() == "ping"
+        done = True
+        await asyncio.gather(*clients)
+    assert set(statuses) == {200}
+
+
+@root
+async def test_an_idle_connection_from_before_a_reload_reaches_the_new_tasks(site):
+    await site.apply({A: "t1"})
+    async with site.client() as client:
+        assert (await (await client.post("/")).json())["task"] == "t1"
+        await site.apply({A: "t1", "b.test": ""})
+        await site.apply({A: "t2", "b.test": ""})
+        assert len(await site.workers()) == 2
+        seen = await (await client.post("/", data=b"body")).json()
+        assert [seen[key] for key in ("task", "size", "x-forwarded-for")] == ["t2", 4, "127.0.0.1"]
+
+
+@root
+async def test_an_idle_tls_connection_from_before_a_reload_is_still_known_as_secure(site):
+    await site.apply({"a.test": "t1"}, Certificates({"a.test": self_signed("a.test")}))
+    async with site.client("https") as client:
+        options = {"ssl": False, "server_hostname": "a.test", "allow_redirects": False}
+        await (await client.get("/", **options)).read()
+        await site.apply({"a.test": "t2", "b.test": ""})
+        response = await client.get("/", **options)
+        assert response.headers["Connection"] == "close", "it is the old worker's connection"
+        seen = await response.json()
+        assert (seen["task"], seen["x-forwarded-proto"]) == ("t2", "https")
+
+
+@root
+async def test_a_connection_that_cannot_be_opened_is_retried_on_another_task(site):
+    await site.apply({A: f"{DEAD} t1"})
+    assert {(await site.curl("http://a.test", "-d", "x")).task for _ in range(4)} == {"t1"}
+
+
+# ---------------------------------------------------------------- TLS
+
+
+@root
+async def test_https_fails_for_a_host_without_a_usable_certificate(site):
+    routes = {"a.test;*.c.test": "t1", "b.test;plain.c.test,tls=off": "t2"}
+    await site.apply(routes)
+    assert (await site.curl("https://a.test")).status == 0
+    pems = {"a.test": self_signed("a.test"), "*.c.test": self_signed("*.c.test"), "b.test": b"junk"}
+    assert list(await site.apply(routes, Certificates(pems))) == ["b.test"]
+    assert (await site.curl("https://a.test", to="[::1]")).head.startswith("HTTP/2 200")
+    assert (await site.curl("https://x.c.test", "--http1.1")).seen["x-forwarded-proto"] == "https"
+    assert [
+        (await site.curl(f"https://{host}")).status for host in ("b.test", "127.0.0.1", "plain.c.test")
+    ] == [0, 0, 421]
+    assert list(await site.apply(routes, Certificates({"a.test": b"junk"}))) == ["a.test"]
+    assert (await site.curl("https://a.test")).task == "t1", "it keeps the previous certificate"
+    assert len(list(site.directory.glob("*.pem"))) == 1
+
+
+@root
+async def test_acme_challenges_are_answered_despite_any_option(site):
+    routes = {f"a.test/x,allow=192.0.2.1,basic-auth={PASSWORD};b.test,tls=off": "t1"}
+    await site.apply(routes, Certificates(acme_thumbprint="thumb-_"))
+    assert (await site.get("a.test", "/.well-known/acme-challenge/to-ken")).body == "to-ken.thumb-_"
+    assert (await site.get("b.test", "/.well-known/acme-challenge/to-ken")).task == "t1"
+
+
+# ---------------------------------------------------------------- options
+
+
+@root
+async def test_redirects(site):
+    routes = {
+        "a.test;b.test,https-redirect=false;www.a.test,redirect=a.test;c.test,tls=off,redirect=b.test": "t1"
+    }
+    await site.apply(routes, http_port=81, https_port=444)
+    for host, location in {
+        "A.test.": "https://a.test:444",
+        "www.a.test": "https://a.test:444",
+        "c.test": "http://b.test:81",
+    }.items():
+        reply = await site.get(f"{host}:81", "/p?q=1")
+        assert (reply.status, f"location: {location}/p?q=1\r\n" in reply.head + "\r\n") == (308, True), reply
+    assert (await site.get("b.test:81")).task == "t1"
+
+
+@root
+async def test_only_trusted_proxies_name_the_client(site):
+    await site.apply({A: "t1", "b.test,allow=192.0.2.7": "t2"}, trusted_proxies=("::1/128",))
+    claims = (
+        "-H",
+        "X-Forwarded-For: 198.51.100.1, 192.0.2.7",
+        "-H",
+        "X-Forwarded-Proto: https",
+        "-H",
+        "Forwarded: for=x",
+    )
+    seen = (await site.curl("http://a.test", *claims)).seen
+    assert (seen["x-forwarded-for"], seen["x-forwarded-proto"], "forwarded" in seen) == (
+        "127.0.0.1",
+        "http",
+        False,
+    )
+    assert (await site.curl("http://a.test", to="[::1]")).seen["x-forwarded-for"] == "::1"
+    assert (await site.curl("http://b.test", *claims)).status == 403
+    seen = (await site.curl("http://b.test", *claims, to="[::1]")).seen
+    assert (seen["x-forwarded-for"], seen["x-forwarded-proto"]) == ("192.0.2.7", "https")
+
+
+@root
+async def test_the_proxy_protocol_is_expected_from_its_networks_only(site):
+    await site.apply({A: "t1"}, proxy_protocol=("127.0.0.1/32",))
+    (connection := site.socket()).connect(("127.0.0.1", 80))
+    reader, writer = await asyncio.open_connection(sock=connection)
+    writer.write(b"PROXY TCP4 192.0.2.9 192.0.2.1 1000 80\r\nGET / HTTP/1.0\r\nHost: a.test\r\n\r\n")
+    assert b'"x-forwarded-for": "192.0.2.9"' in await reader.read()
+    writer.close()
+    assert (await site.curl("http://a.test", to="[::1]")).task == "t1"
+
+
+@root
+async def test_no_spelling_of_a_path_or_host_avoids_its_password(site):
+    await site.apply({f"{A};a.test/open,tls=off;a.test/admin,tls=off,basic-auth={PASSWORD}": "t1"})
+    for path in (
+        "/admin",
+        "//admin/",
+        "/%61dmin",
+        "/admin;x/y",
+        "/admin%2fx",
+        "/x/../admin",
+        "/x/%2e%2e/admin",
+        "/./admin",
+    ):
+        assert (await site.get("a.test", path)).status in (400, 401), path
+    assert (await site.curl("http://a.test/admin", "-H", "Host: a.test/open")).status == 400
+    assert [
+        (await site.curl("http://a.test/admin", "-u", user)).status for user in ("ann:no", "ann:secret")
+    ] == [401, 200]
+
+
+@root
+async def test_strip_path_and_maintenance(site):
+    await site.apply({"a.test/v1.0,tls=off,strip-path=true;b.test,tls=off,maintenance=true": "t1"})
+    for path, stripped in {
+        "/v1.0": "/",
+        "/v1.0/": "/",
+        "/v1.0?a=b": "/?a=b",
+        "/v1.0/x%20y/?a": "/x%20y/?a",
+    }.items():
+        seen = (await site.get("a.test", path)).seen
+        assert (seen["path"], seen["x-forwarded-prefix"]) == (stripped, "/v1.0")
+    reply = await site.get("b.test")
+    assert (reply.status, "maintenance" in reply.body) == (503, True)
+
+
+@root
+async def test_a_sticky_client_keeps_its_task_until_that_is_removed(site):
+    sticky = f"{A},sticky=true"
+    await site.apply({sticky: "t1"})
+    await site.apply({sticky: "t2"})
+    cookie = (await site.get("a.test")).head.partition("set-cookie: ")[2].partition(";")[0]
+    for routes in ({sticky: "t1 t2 t3"}, {sticky: "t1 t2 t3", "b.test": ""}):
+        await site.apply(routes)
+        assert {(await site.curl("http://a.test", "-b", cookie)).task for _ in range(3)} == {"t2"}
+    await site.apply({sticky: "t3"})
+    assert (await site.curl("http://a.test", "-b", cookie)).task == "t3"
+
+
+@root
+@pytest.mark.slow
+async def test_events_are_not_buffered_and_only_idle_time_is_limited(site):
+    async def upload():
+        for _ in range(8):
+            await asyncio.sleep(0.5)
+            yield b"x" * 100_000
+
+    await site.apply({A: "t1", "b.test,tls=off,idle-timeout=3s": "t1"})
+    async with site.client() as client, client.get("/events") as events:
+        assert await events.content.readline() == b"data: first\n"
+        slow = asyncio.create_task(site.get("b.test", "/slow"))
+        response = await client.post("/", data=upload(), headers={"Host": "b.test"})
+        assert ((await response.json())["size"], (await slow).status) == (800_000, 504)
+
+
+@root
+async def test_h2c_routes_speak_http2_to_their_tasks(site):
+    (task := site.directory.parent / "task.cfg").write_text(
+        "frontend task\n mode http\n maxconn 9\n timeout client 9s\n bind 127.0.0.1:9 proto h2\n"
+        " http-request return status 200 content-type application/grpc lf-string %[fc_http_major]/%[req.hdr(te)]\n"
+    )
+    process = await asyncio.create_subprocess_exec(
+        "nsenter", f"--net={site.namespace}", "haproxy", "-f", task
+    )
+    try:
+        while not (await site.curl("http://a.test:9", "--http2-prior-knowledge")).status:
+            assert process.returncode is None
+        await site.apply({"a.test,protocol=h2c": ""}, Certificates({"a.test": self_signed("a.test")}))
+        await site.apply({"a.test,protocol=h2c": DEAD})
+        assert (await site.curl("https://a.test", "-H", "te: trailers", "-d", "x")).body == "2/trailers"
+    finally:
+        process.kill()
+        await process.wait()

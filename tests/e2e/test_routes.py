@@ -1,0 +1,94 @@
+"""Routes on real nodes: HAProxy in the ingress namespace, from the first route to the last."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
+ROUTE = "shop.test,tls=off"
+
+
+def get(cluster: Cluster, node: str, path: str = "/", host: str = "shop.test", port: int = 80) -> str:
+    """Return the body and the status of a request from the external client to a node."""
+    options = ["-s", "--noproxy", "*", "-m", "60", "-w", "%{http_code}", "-H", f"Host: {host}"]
+    url = f"http://{cluster.lab.node(node).address}:{port}{path}"
+    return cluster.exec_on("c1", "curl", *options, url, check=False).stdout
+
+
+def wait_served(cluster: Cluster, *nodes: str, **request) -> None:
+    for node in nodes or (*cluster.managers, *cluster.workers):
+        wait_until(
+            lambda node=node: get(cluster, node, **request).endswith("200"), 30, f"{node} serves the route"
+        )
+
+
+def has_proxy(cluster: Cluster, node: str) -> bool:
+    return not cluster.exec_on(node, "test", "-e", "/run/swarmpy-routes", check=False).returncode
+
+
+def test_every_node_serves_a_route_until_it_is_removed(cluster: Cluster) -> None:
+    assert not has_proxy(cluster, "w1")
+    cluster.swarmpy("service", "create", "--name", "shop", "--route", ROUTE, WEB_1)
+    wait_served(cluster)
+    assert get(cluster, "w1", host="other.test").endswith("404")
+    tasks = cluster.tasks("shop")
+    cluster.swarmpy("service", "update", "-d", "--route-add", "other.test,tls=off", "shop")
+    wait_served(cluster, "w1", host="other.test")
+    assert [task["ID"] for task in cluster.tasks("shop")] == [task["ID"] for task in tasks]
+    cluster.swarmpy("service", "rm", "shop")
+    wait_until(lambda: not has_proxy(cluster, "w1"), 30, "the proxy is removed")
+    assert get(cluster, "w1") == "000"
+
+
+@pytest.mark.full
+def test_an_update_waits_for_a_slow_request(cluster: Cluster) -> None:
+    """As PID 1, httpd would ignore SIGTERM, so the short grace period cuts whatever is left at the stop."""
+    options = ["--route", ROUTE, "--update-order", "start-first", "--stop-grace-period", "1s"]
+    cluster.swarmpy("service", "create", "--name", "shop", *options, WEB_1)
+    wait_served(cluster, "w1", "m2")
+    with ThreadPoolExecutor() as pool:
+        slow = pool.submit(get, cluster, "w1", "/?delay=20")
+        cluster.swarmpy("service", "update", "-d", "--image", WEB_2, "shop")
+        replies = []
+        while not slow.done():
+            replies.append(get(cluster, "m2"))
+    assert slow.result().startswith("version=1")
+    assert all(reply.endswith("200") for reply in replies)
+    assert replies[-1].startswith("version=2")
+    wait_until(lambda: not cluster.stopping_count("shop"), 30, "the old task stops")
+
+
+@pytest.mark.full
+@pytest.mark.destructive
+def test_the_proxy_outlives_faults(cluster: Cluster) -> None:
+    def pid() -> str:
+        return cluster.exec_on("w1", "cat", "/run/swarmpy-routes/run/pid").stdout.strip()
+
+    cluster.swarmpy("service", "create", "--name", "shop", "--route", ROUTE, "--mode", "global", WEB_1)
+    wait_served(cluster)
+    before = pid()
+    cluster.kill("w1", "daemon")
+    assert get(cluster, "w1").endswith("200")
+    cluster.start("w1", "daemon")
+    cluster.swarmpy("swarm", "update", "--route-http-port", "8080")
+    wait_served(cluster, port=8080)
+    assert pid() == before, "the new daemon adopted it"
+    cluster.exec_on("w1", "sh", "-c", f"kill -9 {int(before)}")
+    wait_until(lambda: pid() != before, 30, "the proxy is restarted")
+    wait_served(cluster, "w1", port=8080)
+    cluster.kill("w2", "node")
+    assert all(get(cluster, "w1", port=8080).endswith("200") for _ in range(10))
+    for manager in ("m2", "m3"):
+        cluster.kill(manager, "daemon")
+    assert all(get(cluster, node, port=8080).endswith("200") for node in ("m1", "m2", "w1"))
+
+
+@pytest.mark.full
+def test_an_unclear_port_is_explained(cluster: Cluster) -> None:
+    cluster.create("idle", "--route", ROUTE, image=WEB_1.replace("web:1", "sleeper"))
+    errors = ("service", "ps", "--no-trunc", "--format", "{{.Error}}", "idle")
+    wait_until(lambda: "names no port" in cluster.swarmpy(*errors).stdout, 30, "the task says why")
