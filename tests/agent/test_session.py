@@ -308,7 +308,7 @@ def test_applied_seq_is_scoped_to_session() -> None:
         await rig.wait_until(lambda: len(rig.leader.hellos) == 2)
         session = rig.agent._session
         session.report_applied(300)
-        assert session._applied_seq == 0
+        assert session._applied.seq == 0
 
     rig.run(scenario)
 

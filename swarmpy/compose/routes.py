@@ -1,0 +1,61 @@
+"""`x-routes`: reading it, and converting it to the service label."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.compose import readers
+from swarmpy.compose.context import Context
+from swarmpy.compose.document import Node
+from swarmpy.compose.errors import ComposeError
+from swarmpy.compose.readers import Section
+from swarmpy.model.labels import routes
+
+KEY = "x-routes"
+_SWITCHES = ("https-redirect", "strip-path", "sticky", "maintenance")
+_texts = readers.sequence(readers.string, single=True)
+_options = readers.record(
+    dict.fromkeys(routes.OPTIONS, readers.string)
+    | dict.fromkeys(routes.REPEATABLE, _texts)
+    | dict.fromkeys(_SWITCHES, readers.boolean),
+    "host",
+)
+
+
+def route(node: Node, path: str, context: Context) -> Any:
+    """One route, as a string or a mapping of options. It is checked unless variables are left unresolved."""
+    value = readers.short_or_long(readers.string, _options)(node, path, context)
+    if context.interpolate:
+        _parse(value, node.where, path)
+    return value
+
+
+def _parse(value: str | Section, where: str, path: str) -> routes.Route:
+    try:
+        if isinstance(value, str):
+            return routes.parse_route(value)
+        return routes.from_options(
+            (key, str(item).lower() if isinstance(item, bool) else item)
+            for key, items in value.items()
+            for item in (items if isinstance(items, list) else [items])
+        )
+    except ValueError as error:
+        raise ComposeError(where, f"invalid {path}: {error}") from None
+
+
+def label(service: Section) -> dict[str, str]:
+    """Return the label for `x-routes`, merged with the one in `deploy.labels`. Of two routes with the same
+    host and path, the later one counts. Raises ComposeError.
+    """
+    if not (entries := service.get(KEY)):
+        return {}
+    where, deploy = service.at(KEY), service.get("deploy", {})
+    found = (*routes.routes_of(deploy.get("labels", {})), *(_parse(one, where, KEY) for one in entries))
+    text = routes.format_routes({one.address: one for one in found}.values())
+    try:
+        routes.parse(text)
+    except ValueError as error:
+        raise ComposeError(where, f"invalid {KEY}: {error}") from None
+    if (deploy.get("mode") or "").endswith("-job"):
+        raise ComposeError(where, f"a job cannot have {KEY}: remove them, or use mode replicated or global")
+    return {routes.LABEL: text}
