@@ -380,8 +380,9 @@ class Agent:
             await force_remove_containers(self._engine, self._cluster_id, self._node_id)
         await self._mounts.retain(frozenset())
         await self.attachments.wipe()
-        await self._reconciler.wipe()
+        self._reconciler.clear_tables()
         await self._network.routes.wipe()
+        await self._reconciler.wipe()
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components

@@ -24,6 +24,8 @@ logger = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 0.5
 """Seconds between checks that the proxy is running, and of the requests to draining tasks."""
+MAX_RETRY_INTERVAL = 10.0
+"""Seconds between attempts after repeated failures."""
 
 
 class RouteProxy:
@@ -42,7 +44,7 @@ class RouteProxy:
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, ProxyConfig] | None = None
         self._seq = self._session_number = 0
-        self._wake = asyncio.Event()
+        self._wake, self._interval = asyncio.Event(), CHECK_INTERVAL
 
     def set_certificates(self, certificates: Certificates) -> None:
         """Replace all certificates. Until the first call, the proxy keeps those that it has."""
@@ -84,7 +86,7 @@ class RouteProxy:
             if self.proxy is not None:
                 await self._reconcile(self.proxy)
             with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL if self.proxy else None):
+                async with asyncio.timeout(self._interval if self.proxy else None):
                     await self._wake.wait()
 
     async def _reconcile(self, proxy: Proxy) -> None:
@@ -106,7 +108,9 @@ class RouteProxy:
             elif self._source().complete:
                 await proxy.stop()
                 self.proxy, self._planned, self.problems = None, None, ()
+            self._interval = CHECK_INTERVAL
         except ProxyError as error:
+            self._interval = min(2 * self._interval, MAX_RETRY_INTERVAL)
             self._report(str(error))
             if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
                 return

@@ -10,6 +10,7 @@ import hashlib
 import io
 import json
 import math
+import re
 import shlex
 import tarfile
 import tempfile
@@ -33,6 +34,8 @@ from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read_frames
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
+from swarmpy.adapters.routes import config as proxy_files
+from swarmpy.adapters.routes import runtime as proxy_runtime
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
@@ -73,15 +76,17 @@ from swarmpy.model import codec, compression, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, dependencies, devices, rebalance
+from swarmpy.model.labels import autoscale, dependencies, devices, rebalance, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
+from swarmpy.model.routes import Backend, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
 from swarmpy.ports import TransportError
+from swarmpy.ports.routes import ProxyError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.snapshot import ClusterState
@@ -1028,3 +1033,62 @@ def image_platforms(text: str) -> None:
         return
     assert platforms.parse(platform) == platform
     assert not set(platform) & set(",=")
+
+
+_ROUTE_TEXTS = st.builds(
+    lambda host, options, at, noise: (text := host + "".join(options))[:at] + noise + text[at:],
+    st.sampled_from(["a.test", "*.a.test/x.y", "host=b.test,path=/a+b"]),
+    st.lists(
+        st.sampled_from(
+            [",port=81", ",tls=off", ",tls=secret:s", ",strip-path=true", ",redirect=c.test", ",sticky=true",
+             ",allow=::1", ",idle-timeout=9s", ",protocol=h2c", ",basic-auth=u:$5$s$" + "a" * 43, ";d.test"]
+        ),
+        max_size=5, unique=True,
+    ),
+    st.integers(0, 80),
+    st.sampled_from(["", "", "", "x", *" \n\r\t#'\"\\$%{}(),\0"]) | st.text(max_size=2),
+)  # fmt: skip
+
+
+@target(_ROUTE_TEXTS)
+def route_labels(text: str) -> None:
+    try:
+        parsed = routes.parse(text)
+    except ValueError as error:
+        assert str(error).isprintable()
+        return
+    assert routes.parse(routes.format_routes(parsed)) == parsed
+
+
+@target(
+    st.tuples(
+        _ROUTE_TEXTS,
+        st.sampled_from(["host", "path", "redirect", "allow", "basic_auth"]),
+        _joined("a", "\n", " ", "'", "#"),
+    )
+)
+def proxy_configurations(case: tuple[str, str, str]) -> None:
+    """Whatever the parser accepts is rendered. Text that bypasses it adds no line, word, quote or comment."""
+
+    def shape(route: routes.Route) -> str:
+        config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route),))
+        return re.sub(
+            r"[^\s'\"#\\]", "", "".join(proxy_files.render(config, "/d", {}, "", ipv6=True).files.values())
+        )
+
+    text, field, raw = case
+    for route in routes.routes_of({routes.LABEL: text}):
+        assert "#" not in shape(route)
+        wrap = {"allow": lambda one: (one,), "basic_auth": lambda one: (f"u:{one}",)}.get(
+            field, "/x{}".format
+        )
+        with suppress(ProxyError):
+            assert shape(route._replace(**{field: wrap(raw)})) == shape(route._replace(**{field: wrap("a")}))
+
+
+@target(_joined("1 ", "-1 ", "web:1 ", "t.80 ", "worker ", " be=", " srv=", "²"))
+def proxy_replies(line: str) -> None:
+    for parse in (proxy_runtime.parse_workers, proxy_runtime.parse_servers, proxy_runtime.parse_sessions):
+        assert len(parse([line])) <= 1
+    entry = proxy_runtime.parse_access(line)
+    assert entry is None or entry.duration_ms >= 0

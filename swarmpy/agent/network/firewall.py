@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from swarmpy.model.network.dataplane import FirewallTable, IpsecTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.ports import NetworkError, NetworkPorts
+from swarmpy.ports.routes import ProxyError
 
 logger = logging.getLogger(__name__)
 
@@ -86,6 +87,8 @@ async def read_fingerprint(observation: Awaitable[str]) -> str:
 
 async def clear_dataplane(ports: NetworkPorts) -> None:
     """Remove all of swarmpy's network state from the kernel, logging failures."""
+    if ports.proxy is not None and ports.proxy.in_use():  # it would keep the ingress namespace alive
+        await _try_clear(ports.proxy.open().stop)
     await _try_clear(ports.mesh.clear)
     for _ in range(CLEAR_ATTEMPTS):
         if await _try_clear(ports.overlay.clear):
@@ -101,7 +104,7 @@ async def clear_dataplane(ports: NetworkPorts) -> None:
 async def _try_clear(clear: Callable[[], Awaitable[None]]) -> bool:
     try:
         await clear()
-    except NetworkError as error:
+    except (NetworkError, ProxyError) as error:
         logger.warning("network cleanup failed: error=%s", error)
         return False
     return True

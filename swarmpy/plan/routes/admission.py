@@ -7,14 +7,17 @@ from collections.abc import Collection, Iterable, Iterator
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.routes import Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import Port, ServiceSpec, SwarmSpec
+from swarmpy.model.specs import EndpointSpec, Port, ServiceSpec, SwarmSpec
 from swarmpy.plan import features
 from swarmpy.plan.allocator import ports
+from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.routes.catalog import cluster_settings
 from swarmpy.state.snapshot import ClusterState
 
+NEARLY_FULL = 0.8
 _CHANGE_PORTS = "give routes other ports with 'swarmpy swarm update --route-http-port N --route-https-port N'"
 
 
@@ -107,6 +110,7 @@ def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
 
 def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn about what keeps a service's routes from answering every request."""
+    yield from _address_warning(state, old, new)
     if old is None or not old.view.routes:
         level = features.ROUTES.level
         outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
@@ -119,4 +123,27 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
         yield (
             "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
             "use --update-order start-first, or more replicas"
+        )
+
+
+def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn when a service grows while the ingress network, which is hard to replace, is nearly full."""
+
+    def addresses(service: Service | None) -> int:
+        if service is None or not (
+            service.view.routes or uses_ingress(service.view.endpoint_spec or EndpointSpec())
+        ):
+            return 0
+        return len(state.nodes) if service.view.is_global else service.view.replicas
+
+    ingress = state.ingress_network()
+    if ingress is None or addresses(new) <= addresses(old):
+        return
+    others = (one for one in state.services.rows.values() if one.id != new.id)
+    needed = len(state.nodes) + sum(map(addresses, (new, *others)))
+    size = min(addressing.parse(subnet.subnet).num_addresses for subnet in ingress.subnets) - 3
+    if needed > NEARLY_FULL * size:
+        yield (
+            f"nodes and tasks need {needed} of the {size} addresses of the ingress network, and tasks wait "
+            "when it is full: while no service uses it, recreate it with a larger --subnet"
         )

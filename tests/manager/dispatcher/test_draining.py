@@ -166,3 +166,19 @@ async def test_task_on_down_node_is_no_longer_tracked(cluster: Cluster) -> None:
     await cluster.node_is("w1", NodeState.DISCONNECTED)
     await cluster.writer.submit(ObserveNode(node="w1", state=NodeState.DOWN))
     assert not cluster.dispatcher._drains
+
+
+@pytest.mark.parametrize("ends", [True, False])
+async def test_waits_for_requests_through_a_route(cluster: Cluster, ends: bool) -> None:
+    end, key = await running(cluster)
+    await cluster.writer.submit(RemoveService(service="s1"))
+    gone = await receive(end, m.NetworkUpdates)
+    await end.send(m.to_body(m.Applied(seq=gone.seq, busy=(key,))))
+    start = cluster.clock.mono
+    await pass_time(cluster, end, 20)
+    assert cluster.dispatcher.sessions["w1"].sent_tasks[key].desired == TaskState.RUNNING
+    if ends:
+        await end.send(m.to_body(m.Applied(seq=gone.seq)))
+    await wait_for_stop(cluster, end)
+    assert (cluster.clock.mono - start < draining.REQUEST_TIMEOUT) == ends
+    await end.close()

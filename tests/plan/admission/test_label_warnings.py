@@ -37,4 +37,7 @@ def test_the_known_labels_are_those_of_the_reference():
     text = (Path(__file__).parents[3] / "docs/reference/daemon.md").read_text()
     rows = re.findall(r"^\| `(io\.swarmpy\.[a-z-]+)` \| (?!A |The )(\w+)", text, re.MULTILINE)
     documented = {label: "container" if place == "Container" else "service" for label, place in rows}
-    assert documented | {"io.swarmpy.image": "container"} == label_warnings.KNOWN
+    assert (
+        documented | dict.fromkeys(("io.swarmpy.image", "io.swarmpy.image.platforms"), "container")
+        == label_warnings.KNOWN
+    )

@@ -1,0 +1,38 @@
+"""`--route` and its `-add` and `-rm` forms."""
+
+import pytest
+
+from swarmpy.cli.commands.service.create import build_spec
+from swarmpy.cli.commands.service.flags import create_flags, update_flags
+from swarmpy.cli.commands.service.update import apply_update_flags
+from swarmpy.cli.main import main
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.model.labels.routes import LABEL
+from tests.cli.commands.test_devices import parsed
+
+
+def test_create_and_update():
+    spec = build_spec(
+        parsed(create_flags(), "--route", "A.test", "--route", "host=a.test,path=/x,port=81", "i")
+    )
+    assert spec["Labels"] == {LABEL: "a.test; a.test/x,port=81"}
+
+    def update(*flags):
+        apply_update_flags(spec, parsed(update_flags(), *flags))
+        return spec["Labels"]
+
+    assert update("--route-add", "a.test/x/,sticky=true") == {LABEL: "a.test; a.test/x,sticky=true"}
+    with pytest.raises(
+        CommandError, match=r"b\.test is not a route of the service; it has: a\.test, a\.test/x"
+    ):
+        update("--route-rm", "b.test")
+    assert update("--route-rm", "a.test", "--route-rm", "a.test/x") == {}
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [("service", "create", "--route", "http://a.test", "i"), ("swarm", "update", "--route-http-port", "0")],
+)
+def test_bad_value_names_the_flag(arguments, capsys):
+    assert main(list(arguments))
+    assert arguments[2] in capsys.readouterr().err

@@ -1,0 +1,181 @@
+"""Routes: admission, their effect on tasks, and the way from a label to a node's proxy configuration."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.labels.routes import LABEL
+from swarmpy.model.network.host_usage import HostPort, HostUsage
+from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.agent.network.local_tables import desired_mesh
+from swarmpy.plan.network import tables
+from swarmpy.plan.routes.catalog import cluster_routes
+from swarmpy.plan.routes.proxy import proxy_config
+from swarmpy.state.changes import Put
+from tests.plan.harness import PlanHarness, make_node, spec
+
+
+def publishing(number, mode="ingress"):
+    return {"EndpointSpec": {"Ports": [{"PublishedPort": number, "TargetPort": 80, "PublishMode": mode}]}}
+
+
+class Cluster(PlanHarness):
+    def __init__(self, *nodes):
+        super().__init__(*nodes or [make_node("a", feature_level=2)])
+        self.ingress = self.create_ingress()
+
+    def submit(self, command):
+        self.now += 1000
+        changes, result = admit(self.now, self.state, command, {})
+        self.put(*changes)
+        self.plan()
+        return " ".join(result.warnings)
+
+    def deploy(self, name, routes="", replicas=1, **extra):
+        text = spec(name, replicas, Labels={LABEL: routes} if routes else {}, **extra)
+        if (old := self.state.services.get(name)) is None:
+            return self.submit(c.CreateService(id=name, spec=text))
+        return self.submit(c.UpdateService(service=name, version=old.version, spec=text))
+
+    def settle(self, *exposed):
+        self.run_agents()
+        self.put(
+            *(Put(replace(one, status=replace(one.status, exposed_ports=exposed))) for one in self.tasks())
+        )
+
+    def configure(self, **settings):
+        labels = {f"io.swarmpy.route-{key.replace('_', '-')}": value for key, value in settings.items()}
+        self.submit(c.UpdateCluster(version=self.state.cluster.version, spec=json.dumps({"Labels": labels})))
+
+    def table(self):
+        return tables.build_table(self.state, self.state.networks[self.ingress])
+
+    def ports(self):
+        backends = proxy_config(self.table(), None).backends
+        return {one.route.address: sorted(server.port for server in one.servers) for one in backends}
+
+
+def test_only_the_first_and_the_last_route_replace_tasks():
+    cluster, seen = Cluster(), []
+    for routes in ("", "a.test", "b.test,port=81;c.test", ""):
+        cluster.deploy("web", routes)
+        cluster.settle(80)
+        (task,) = cluster.running("web")
+        assert [one.network_id for one in task.networks] == [cluster.ingress] * bool(routes)
+        assert (
+            bool(tables.cluster_wide_networks(cluster.state)) == bool(cluster.table().routing) == bool(routes)
+        )
+        seen.append(task.id)
+    assert (seen[1] == seen[2], len(set(seen))) == (True, 3)
+
+
+def test_the_port_is_the_routes_or_the_only_exposed_one():
+    cluster = Cluster()
+    cluster.deploy("web", "a.test;a.test/x,port=81;b.test,redirect=a.test")
+    cluster.settle(3000)
+    assert cluster.ports() == {"a.test": [3000], "a.test/x": [81], "b.test": []}
+
+
+def test_tasks_keep_their_port_until_an_update_replaces_them():
+    cluster = Cluster()
+    cluster.deploy("web", "a.test,port=80", 3)
+    cluster.settle()
+    cluster.deploy("web", "a.test,port=81", 3, image="app:2")
+    assert cluster.ports() == {"a.test": [80, 80]}
+    for _ in range(4):
+        cluster.settle()
+        cluster.advance(10)
+    assert cluster.ports() == {"a.test": [81, 81, 81]}
+    cluster.deploy("web", "a.test,port=82", 3, image="app:2")
+    assert cluster.ports() == {"a.test": [82, 82, 82]}
+
+
+def test_an_unclear_port_is_refused_if_running_tasks_show_it():
+    cluster = Cluster()
+    cluster.deploy("web")
+    cluster.settle(80, 443)
+    with pytest.raises(ClusterError, match=r"exposes several \(80, 443\).*a\.test,port=80"):
+        cluster.deploy("web", "a.test")
+
+
+@pytest.mark.parametrize(
+    ("routes", "extra", "message"),
+    [
+        ("A.test/x/", {}, "already leads to service web"),
+        ("a.test/y,tls=off", {}, "a host has one certificate"),
+        ("a.test/{", {}, "not a path prefix"),
+        ("", publishing(443), "port 443 cannot both serve routes and be published by service new"),
+        ("", publishing(80, "host"), "port 80 cannot both"),
+        ("b.test", {"Mode": {"ReplicatedJob": {}}}, r"\(--route\) cannot be used with mode"),
+        ("b.test", {"template": {"Networks": [{"Target": "host"}]}}, "host or bridge network"),
+    ],
+)
+def test_conflicts_are_refused(routes, extra, message):
+    cluster = Cluster()
+    cluster.deploy("web", "a.test/x")
+    with pytest.raises(ClusterError, match=message):
+        cluster.deploy("new", routes, **extra)
+
+
+def test_a_rollback_cannot_take_a_route_back_and_the_ingress_network_stays():
+    cluster = Cluster()
+    for name, routes in (("web", "a.test"), ("web", "b.test"), ("new", "a.test")):
+        cluster.deploy(name, routes)
+    web = cluster.state.services["web"]
+    with pytest.raises(ClusterError, match="already leads to service new"):
+        cluster.submit(
+            c.UpdateService(service="web", version=web.version, spec=web.spec, rollback="previous")
+        )
+    with pytest.raises(ClusterError, match="depends on it"):
+        cluster.submit(c.RemoveNetwork(network=cluster.ingress))
+
+
+def test_routes_take_no_port_that_is_in_use():
+    nginx = HostUsage(ports=(HostPort(443, 443, "tcp", owner="program nginx"),))
+    cluster = Cluster(make_node("a", feature_level=2, host=nginx))
+    cluster.deploy("old", **publishing(80))
+    with pytest.raises(ClusterError, match=r"port 80 .* service old"):
+        cluster.deploy("web", "a.test")
+    cluster.configure(http_port="81")
+    with pytest.raises(ClusterError, match="port 443/tcp is used by program nginx on node a"):
+        cluster.deploy("web", "a.test")
+    cluster.configure(http_port="81", https_port="444")
+    cluster.deploy("web", "a.test")
+    assert [port.published for port in desired_mesh(cluster.table(), "node-a").ports] == [80, 81, 444]
+    with pytest.raises(ClusterError, match=r"port 80 .* service old"):
+        cluster.configure()
+    with pytest.raises(ClusterError, match="not an address or network"):
+        cluster.configure(trusted_proxies="cloudflare")
+
+
+def test_older_nodes_are_named_and_get_no_routed_task():
+    cluster = Cluster(make_node("a", feature_level=2), make_node("old", feature_level=1))
+    assert "until they are upgraded: old" in cluster.deploy("web", "a.test", 4)
+    assert {task.node_id for task in cluster.tasks()} == {"node-a"}
+    cluster = Cluster(make_node("old", feature_level=1, availability="active"))
+    cluster.put(Put(replace(cluster.state.nodes["node-old"], manager_address="192.0.2.1:2377")))
+    with pytest.raises(ClusterError, match=r"routes need swarmpy 0\.3\.0"):
+        cluster.deploy("web", "a.test")
+
+
+def test_warnings_about_downtime_and_addresses():
+    cluster = Cluster()
+    assert not cluster.deploy("web", "a.test")
+    assert "start-first" in cluster.deploy("web", "a.test", image="app:2")
+    assert not cluster.deploy("web", "a.test", 2, image="app:3")
+    assert "ingress network" in cluster.deploy("big", "b.test", 210)
+
+
+def test_of_conflicting_labels_that_were_stored_unchecked_the_oldest_counts():
+    cluster = Cluster()
+    cluster.deploy("z", "a.test")
+    cluster.advance(1)
+    cluster.create(spec("b", Labels={LABEL: "a.test;b.test"}))
+    cluster.create(spec("c", Labels={LABEL: "not valid"}))
+    assert [(one.service.name, one.route.host) for one in cluster_routes(cluster.state)] == [
+        ("z", "a.test"),
+        ("b", "b.test"),
+    ]
