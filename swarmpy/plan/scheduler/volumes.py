@@ -13,7 +13,7 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import availability, is_active, is_reachable, is_usable
+from swarmpy.plan.nodes.status import availability, is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
@@ -180,6 +180,8 @@ class VolumePlacement:
             wait = Wait(f"{where}, which {decision}", move)
             if task.after_hold:  # copying a volume must not be what separates a task from it
                 return wait
+        elif is_shutting_down(info.node):  # it is down as soon as its tasks have stopped
+            return Wait(f"{where}, which is shutting down") if pinned else None
         elif is_moving(volume := state.volume_on(names[0], node_id)):
             failed = volume is not None and volume.move is not None and volume.move.error
             return Wait(f"{where}, which is being moved", "see 'swarmpy volume ls'" if failed else "")
