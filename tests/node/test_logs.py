@@ -27,7 +27,7 @@ class Follower:
 
     async def follow(self) -> None:
         control = self.context.control("m1")
-        reader = _LogReader(control, LogQuery(follow=True), await control.read_state(), NAME)
+        reader = _LogReader(control, LogQuery(follow=True), await control.read_state(), lambda _: [NAME])
         async with reader:
             reader.begin(())
             while (frames := await reader.next()) is not None:
