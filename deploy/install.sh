@@ -210,6 +210,8 @@ build_release() {
         return
     fi
     [ "$kind" = wheel ] || requirements=("$work/source")
+    # An upgrade keeps the extra `dns`, without which wildcard certificates would not be renewed.
+    if compgen -G "$RELEASES/*/lib/*/site-packages/lexicon" >/dev/null; then requirements+=(dns-lexicon); fi
     lock_file | sed -nE 's/^([a-z0-9._-]+==[^ ]+).*/\1/p' >"$work/constraints" || fail "cannot read $source."
     say "Installing swarmpy in $release"
     rm -rf "$release"

@@ -21,6 +21,7 @@ from typing import Any
 import uvloop
 
 from swarmpy import __version__, dns_standby
+from swarmpy.adapters.acme import AcmeClient
 from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer, preferred_name
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
@@ -125,6 +126,7 @@ class SystemDependencies:
         self._log_disks = (FileDisk(state_dir), FileDisk(state_dir))
         self.engine = DockerEngine(engine_url)
         self.volumes = EngineVolumes(self.engine.client)
+        self.acme = AcmeClient()
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)

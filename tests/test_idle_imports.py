@@ -18,7 +18,9 @@ host_usage.read_network()
 print(*sys.modules)
 """
 ON_DEMAND = {
+    "acme",
     "docker",
+    "lexicon",
     "prometheus_client",
     "pyroute2",
     "swarmpy.adapters.routes.proxy",

@@ -26,7 +26,7 @@ missing_packages() {
     local pair
     for pair in dockerd:docker.io docker:docker-cli containerd:containerd runc:runc docker-registry:docker-registry \
         ip:iproute2 nft:nftables iptables:iptables modprobe:kmod \
-        nsenter:util-linux setsid:util-linux ps:procps; do
+        pebble:pebble nsenter:util-linux setsid:util-linux ps:procps; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
     # a kernel of its own for tests; only Debian has it (Ubuntu does not), for this machine type

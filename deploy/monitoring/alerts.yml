@@ -191,3 +191,25 @@ groups:
         annotations:
           summary: "The root certificate of {{ $labels.job }} expires within 90 days."
           description: "Run `swarmpy swarm ca --rotate`."
+
+      - alert: SwarmpyRouteCertificateFailed
+        expr: max by (job, host) (swarmpy_route_certificate_failed) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate for {{ $labels.host }} cannot be ordered or renewed."
+          description: "The leader's log has the cause, after `route certificate failed`."
+
+      - alert: SwarmpyRouteCertificateExpiring
+        expr: |-
+          max by (job, host) (
+            (swarmpy_route_certificate_expiry_timestamp_seconds - time())
+            / (swarmpy_route_certificate_expiry_timestamp_seconds - swarmpy_route_certificate_start_timestamp_seconds)
+          ) < 0.1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The certificate for {{ $labels.host }} has less than a tenth of its lifetime left."
+          description: "Remove the cause of the failed renewal, or update the secret that holds the certificate."

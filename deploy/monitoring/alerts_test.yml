@@ -152,3 +152,19 @@ tests:
           - {labels: '{alertname="SwarmpyNetworkDrift"}', value: 1}
           - {labels: '{alertname="SwarmpyCertificateNotRenewed"}', value: 1}
           - {labels: '{alertname="SwarmpyCAExpiring"}', value: 1}
+
+  - name: a route's certificate is not renewed
+    interval: 1m
+    input_series:
+      - {series: 'swarmpy_route_certificate_failed{job="swarmpy", host="shop.example.com"}', values: 1x40}
+      - {series: 'swarmpy_route_certificate_start_timestamp_seconds{job="swarmpy", host="shop.example.com"}', values: 0x40}
+      - {series: 'swarmpy_route_certificate_expiry_timestamp_seconds{job="swarmpy", host="shop.example.com"}', values: 2200x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SwarmpyRouteCertificateFailed"}', value: 1}
+          - {labels: '{alertname="SwarmpyRouteCertificateExpiring"}', value: 1}

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.agent.bind_sources import BindSourceStreams
+from swarmpy.agent.certificates import CertificateCache
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
@@ -243,6 +244,7 @@ class Agent:
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
         self._streams = StreamServer(transport, handlers)
+        self._certificates = CertificateCache()
         self._logs = LogSender(transport, engine, self._worker)
 
     @property
@@ -421,6 +423,9 @@ class Agent:
                 self._reconciler.tasks_changed()
             case m.Payloads():
                 self._worker.update_payloads(message)
+            case m.RouteCertificates():
+                if (complete := self._certificates.update(message)) is not None:
+                    self._network.routes.set_certificates(complete)
             case m.NetworkUpdates():
                 self._network.update_tables(message)
             case m.Welcome() | m.ClusterUpdate():

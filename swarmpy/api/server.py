@@ -22,6 +22,7 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.ca import CaApi
+from swarmpy.api.resources.certificates import CertificatesApi
 from swarmpy.api.resources.cron import JobRunsApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
@@ -173,6 +174,7 @@ class ApiServer:
             SwarmApi(context),
             BackupApi(context),
             CaApi(context),
+            CertificatesApi(context),
             NodesApi(context),
             ServicesApi(context),
             NetworksApi(context),

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from swarmpy.lab import nodes
+from swarmpy.lab import nodes, pebble
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import nsenter_command, run, wait_until
@@ -44,6 +44,13 @@ def bootstrap(lab: Lab, report: Callable[[str], None], *, wrapper: Sequence[str]
 
 
 _ROLES = ("manager", "worker")
+
+
+def use_pebble(lab: Lab) -> None:
+    """Make the lab's Pebble the cluster's CA. The self-check is off, as only Pebble resolves names."""
+    ca = pebble.of_lab(lab)
+    flags = [f"--acme-directory={ca.directory}", f"--acme-ca-file={ca.ca_file}", "--acme-self-check=false"]
+    run_swarmpy(lab, lab.members[0], "swarm", "update", *flags)
 
 
 def run_swarmpy(lab: Lab, node: Node, *args: str) -> str:

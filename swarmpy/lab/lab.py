@@ -100,6 +100,7 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
         network.attach_node(lab, node, nodes.boot(lab, node), switch)
         if node.name == REGISTRY:
             nodes.start_registries(lab, node)
+            nodes.start_pebble(lab, node)
         if node.has_engine:
             nodes.start_engine(lab, node)
             engine_client.load_image(nodes.engine_socket(lab, node), archive)
@@ -125,9 +126,10 @@ def _pull_all(engine: Path) -> None:
 def _describe_node(node: Node) -> str:
     if node.has_engine:
         return "Docker Engine started"
-    return {REGISTRY: "registries on ports 5000 and 5001 (with password)", CLIENT: "external client"}[
-        node.name
-    ]
+    return {
+        REGISTRY: "registries on ports 5000 and 5001 (with password), test CA",
+        CLIENT: "external client",
+    }[node.name]
 
 
 def _run_parallel(work: Callable[[T], None], items: Iterable[T]) -> None:
@@ -213,6 +215,7 @@ def start(lab: Lab, node: Node, component: str, *, wrapper: Sequence[str] = ()) 
         network.attach_node(lab, node, nodes.boot(lab, node), switch)
         if node.name == REGISTRY:
             nodes.start_registries(lab, node)
+            nodes.start_pebble(lab, node)
     else:
         _require_engine_node(node, component)
     if node.has_engine and component in ("node", "engine"):

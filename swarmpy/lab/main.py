@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
-from swarmpy.lab import interrupts, layout, network, nodes, preflight
+from swarmpy.lab import cluster, interrupts, layout, network, nodes, preflight
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 
@@ -143,6 +143,8 @@ def _up(args: argparse.Namespace) -> int:
         balancer=args.balancer,
         engine_dir=args.engine_dir,
     )
+    if lab.cluster:
+        cluster.use_pebble(lab)
     flag = "" if lab.name == layout.DEFAULT_NAME else f" --name {lab.name}"
     print(f"lab {lab.name} is up. Try:")
     if lab.cluster:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import swarmpy
-from swarmpy.lab import cgroups, engine_client, engines, layout
+from swarmpy.lab import cgroups, engine_client, engines, layout, pebble
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import Process, log_tail, read_pid_file, run, spawn, wait_until, write_pid_file
@@ -197,6 +197,14 @@ def start_registries(lab: Lab, node: Node) -> None:
         _start_program(
             lab, node, component, ["docker-registry", "serve", str(node_dir / f"{component}.yml")], None
         )
+
+
+def start_pebble(lab: Lab, node: Node, lifetime: int = pebble.LIFETIME) -> None:
+    """Start the test CA and its DNS server, replacing any that run. `lifetime` is in seconds."""
+    for component, command in pebble.of_lab(lab).prepare(lifetime).items():
+        if (process := find_program(lab, node, component)) is not None:
+            process.kill()
+        _start_program(lab, node, component, command, None)
 
 
 def kill_program(lab: Lab, node: Node, component: str) -> None:

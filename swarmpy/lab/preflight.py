@@ -21,6 +21,7 @@ _REQUIRED_PROGRAMS = {
     "runc": "runc",
     "iptables": "iptables",
     "docker-registry": "docker-registry",
+    "pebble": "pebble",
     "busybox": "busybox-static",
     "ip": "iproute2",
     "nft": "nftables",

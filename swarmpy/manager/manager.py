@@ -22,6 +22,7 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
+from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.volumes.mover import VolumeMover
@@ -46,6 +47,7 @@ from swarmpy.ports import (
     ReplicatedLog,
     RpcTransport,
 )
+from swarmpy.ports.acme import Acme
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.metrics import ManagerMetrics
 from swarmpy.state.snapshot import ClusterState
@@ -88,9 +90,11 @@ class Manager:
         *,
         instance: int = 0,
         blobs: BlobStore | None = None,
+        acme: Acme | None = None,
     ) -> None:
         self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
         self._log, self._store, self._transport = log, store, transport
+        self._clock, self._acme = clock, acme
         self._handlers: dict[str, CallHandler] = {}
         self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
         self._writer = Writer(log, store, clock)
@@ -294,6 +298,9 @@ class Manager:
                 group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
                 group.create_task(self._reachability.run(), name="reachability")
+                if self._acme is not None:
+                    issuer = issue_certificates(self._store, self._writer.submit, self._clock, self._acme)
+                    group.create_task(issuer, name="certificates")
         except* RaftError as errors:
             logger.info("leader services stopped: reason=%s", errors.exceptions[0])
         except* Exception:

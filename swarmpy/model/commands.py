@@ -14,8 +14,10 @@ from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import (
     Attachment,
+    Certificate,
     Cluster,
     Image,
+    InternalCA,
     NodeDescription,
     RebalanceStatus,
     RootRotation,
@@ -413,6 +415,41 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
     ids: tuple[str, ...]
 
 
+class UpdateAcme(Command, frozen=True, kw_only=True, tag="update-acme"):
+    """POST /swarmpy/v1/acme. None keeps a setting, and "" restores its default.
+
+    The caller generates `key`, which becomes the account's unless it has one.
+    """
+
+    email: str | None = None
+    directory: str | None = None
+    ca_bundle: str | None = None
+    dns_secret: str | None = None
+    self_check: bool | None = None
+    key: str
+    thumbprint: str
+
+    def __repr__(self) -> str:
+        return "UpdateAcme()"
+
+
+class CreateInternalCA(Command, frozen=True, kw_only=True, tag="create-internal-ca"):
+    """Store the CA for `tls=internal`, unless there is one."""
+
+    authority: InternalCA
+
+
+class RecordCertificate(Command, frozen=True, kw_only=True, tag="record-certificate"):
+    """Store `certificate`, or `remove` it. Its version must be the stored one, or 0 if it is new."""
+
+    certificate: Certificate
+    remove: bool = False
+
+
+CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
+
+ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | CertificateCommand
+
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
@@ -455,6 +492,7 @@ AnyCommand = (
     | NodeCommand
     | VolumeCommand
     | ImageCommand
+    | CertificateCommand
 )
 
 

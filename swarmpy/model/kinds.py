@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
+    Certificate,
     Config,
     Image,
     Network,
@@ -174,8 +175,16 @@ VOLUME: Kind[Volume] = Kind(
     redacted=("options",),  # those of a CIFS share include its password
 )
 IMAGE: Kind[Image] = Kind("image", Image, lambda item: item.name)
+CERTIFICATE: Kind[Certificate] = Kind(
+    "certificate",
+    Certificate,
+    lambda item: item.host,
+    indexes={"host": lambda item: (item.host,)},
+    redacted=("key", "order_key"),
+)
 
 REGISTRY: dict[str, Kind[Any]] = {
-    kind.name: kind for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE)
+    kind.name: kind
+    for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE, CERTIFICATE)
 }
 """By name, in the order in which snapshots store them."""

@@ -210,6 +210,23 @@ class Payloads(msgspec.Struct, frozen=True, kw_only=True, tag="payloads"):
     removed: tuple[str, ...] = ()
 
 
+class RouteCertificates(msgspec.Struct, frozen=True, kw_only=True, tag="route-certificates"):
+    """Changes to the routes' certificates. Agents keep them in memory, and proxies in tmpfs."""
+
+    pems: dict[str, str] = {}
+    """The chain and private key, by host."""
+    thumbprint: str = ""
+    """The ACME account key's, for HTTP-01."""
+    reset: bool = False
+    """Whether all earlier certificates are withdrawn."""
+    removed: tuple[str, ...] = ()
+    more: bool = False
+    """Continued in the next message. The agent must not act until the last part arrives."""
+
+    def __repr__(self) -> str:
+        return f"RouteCertificates(hosts={sorted(self.pems)})"
+
+
 class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     """Changes to the node's network tables. With `full`, they replace all earlier tables.
 
@@ -302,6 +319,7 @@ LeaderMessage = (
     Welcome
     | Assignments
     | Payloads
+    | RouteCertificates
     | NetworkUpdates
     | StatusAck
     | ClusterUpdate

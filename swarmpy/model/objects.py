@@ -75,6 +75,36 @@ class RootRotation(StrictStruct, frozen=True, kw_only=True):
     """IDs of the nodes that have completed this phase."""
 
 
+class AcmeAccount(StrictStruct, frozen=True, kw_only=True):
+    """The ACME settings and account. They are not in the spec, where Docker's clients would drop them."""
+
+    email: str = ""
+    """No ACME server is contacted while this is empty."""
+    directory: str
+    ca_bundle: str = ""
+    """The roots (PEM) that verify the ACME server; "" for those of the leader's host."""
+    dns_secret: str = ""
+    """The name of the secret with the DNS provider for DNS-01."""
+    self_check: bool = True
+    revision: int = 0
+    """Counts updates of the settings. Each ends the backoff of failed orders."""
+    key: str = ""
+    thumbprint: str = ""
+
+    def __repr__(self) -> str:
+        return f"AcmeAccount(directory={self.directory!r})"
+
+
+class InternalCA(StrictStruct, frozen=True):
+    """The root (PEM) that signs the certificates of routes with `tls=internal`."""
+
+    cert: str
+    key: str
+
+    def __repr__(self) -> str:
+        return "InternalCA()"
+
+
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The singleton cluster object. Its `id` is the organization (O) of every node certificate."""
 
@@ -100,6 +130,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The volume affinity if no label sets one; "" in a cluster from before 0.3.0. It is not in the spec,
     because some clients send a spec without its labels.
     """
+    acme: AcmeAccount | None = None
+    internal_ca: InternalCA | None = None
 
     @property
     def view(self) -> SwarmSpec:
@@ -735,7 +767,64 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
         return () if self.variants else (self.config, *self.layers)
 
 
-AnyObject = Cluster | Node | Service | Task | Network | StandaloneContainer | Secret | Config | Volume | Image
+class OrderFailure(StrictStruct, frozen=True, kw_only=True):
+    """Why the last attempt to get a certificate failed."""
+
+    message: str
+    at: int
+    checks: int = 0
+    """Consecutive failures of the self-check, which does not involve the CA; 0 if the order itself failed."""
+    orders: int = 0
+    """Failures of orders since the last certificate."""
+    blocked_until: int = 0
+    """The CA's `Retry-After`."""
+    settings: str = ""
+    """Identifies the settings of the attempt."""
+
+
+class Certificate(Object, frozen=True, kw_only=True, tag="certificate"):
+    """A host's certificate from one issuer, and the progress of getting the next. Times are wall-clock ns.
+
+    `issuer` is an ACME directory's URL, `internal`, or `secret:NAME`. Chains and keys are PEM.
+    """
+
+    host: str
+    issuer: str
+    chain: str = ""
+    key: str = ""
+    not_before: int = 0
+    not_after: int = 0
+    received_at: int = 0
+    source: str = ""
+    """The ID of the secret's revision that was last read."""
+    suggested_renewal: int = 0
+    """The renewal time from the CA's renewal information (ARI), or 0."""
+    suggested_at: int = 0
+    """When the CA was last asked for it."""
+    order: str = ""
+    """The URL of the open ACME order, which any leader can continue."""
+    order_key: str = ""
+    ordered_at: tuple[int, ...] = ()
+    """When recent orders were placed. Committed before each request, so that limits hold across leaders."""
+    failure: OrderFailure | None = None
+
+    def __repr__(self) -> str:
+        return f"Certificate(host={self.host!r}, issuer={self.issuer!r})"
+
+
+AnyObject = (
+    Cluster
+    | Node
+    | Service
+    | Task
+    | Network
+    | StandaloneContainer
+    | Secret
+    | Config
+    | Volume
+    | Image
+    | Certificate
+)
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 
 

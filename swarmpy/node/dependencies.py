@@ -24,6 +24,7 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
+from swarmpy.ports.acme import Acme
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
@@ -76,6 +77,10 @@ class NodeDependencies(Protocol):
     @property
     def bind_sources(self) -> BindSources | None:
         """The paths that tasks bind-mount; None in the simulator, whose nodes have no such files."""
+
+    @property
+    def acme(self) -> Acme:
+        """The client with which the leader orders certificates for routes."""
 
     @property
     def sockets(self) -> Sockets:

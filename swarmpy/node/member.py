@@ -369,6 +369,7 @@ class ClusterMember:
             on_stalled=self._agent.manager_stalled,
             instance=self._claim().instance,
             blobs=self._deps.images.store if self._deps.images else None,
+            acme=self._deps.acme,
         )
         manager.register()
         if not self._listening:

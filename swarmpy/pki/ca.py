@@ -170,7 +170,7 @@ def _leaf_extensions(
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     return [
         (x509.BasicConstraints(ca=False, path_length=None), True),
-        (_key_usage(sign=True, ca=False), True),
+        (key_usage(sign=True, ca=False), True),
         (
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
             False,
@@ -192,12 +192,13 @@ def _root_builder(
         .not_valid_before(to_datetime(now - BACKDATE))
         .not_valid_after(to_datetime(now + ROOT_LIFETIME))
         .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
-        .add_extension(_key_usage(sign=False, ca=True), critical=True)
+        .add_extension(key_usage(sign=False, ca=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )
 
 
-def _key_usage(*, sign: bool, ca: bool) -> x509.KeyUsage:
+def key_usage(*, sign: bool, ca: bool) -> x509.KeyUsage:
+    """Return the key usage of a leaf (`sign`) or of a CA."""
     return x509.KeyUsage(
         digital_signature=sign,
         content_commitment=False,

@@ -16,7 +16,18 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
-from swarmpy.model.objects import AnyObject, Cluster, Image, Network, Node, Service, StoredFile, Task, kind_of
+from swarmpy.model.objects import (
+    AnyObject,
+    Certificate,
+    Cluster,
+    Image,
+    Network,
+    Node,
+    Service,
+    StoredFile,
+    Task,
+    kind_of,
+)
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
@@ -48,6 +59,7 @@ ROUTINE_COMMANDS = (
     c.ReportMove,
     c.ReportSurvey,
     c.AutoscaleService,
+    c.RecordCertificate,
 )
 """Commands that nodes and the leader's loops send, or that are steps of an operation with a line of its own.
 Any other command that changes something gets at least the line `cluster state changed`.
@@ -162,6 +174,8 @@ def _describe_change(
             return _node(old, new, command)
         case Cluster():
             return _cluster(old, new)
+        case Certificate():
+            return _certificate(old, new)
         case Image():
             return [_image(old, new)]
         case Network() | StoredFile():
@@ -271,6 +285,16 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
     others = [name for name in differing if name not in _CLUSTER_BOOKKEEPING | _CLUSTER_FIELDS_WITH_LINES]
     if changed := [*changed_fields(_swarm_spec(old), _swarm_spec(new)), *others]:
         yield AuditEntry("cluster updated", {"changed": ",".join(changed)})
+
+
+def _certificate(old: Any, new: Any) -> Iterator[AuditEntry]:
+    if new is None:
+        return
+    fields: Fields = {"host": new.host, "issuer": new.issuer}
+    if new.chain and (old is None or old.chain != new.chain):
+        yield AuditEntry("route certificate stored", fields)
+    elif new.failure and not (old and old.failure and old.failure.message == new.failure.message):
+        yield AuditEntry("route certificate failed", {**fields, "error": new.failure.message}, warning=True)
 
 
 def _image(old: Any, new: Any) -> AuditEntry:

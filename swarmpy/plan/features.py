@@ -65,6 +65,7 @@ AUTO_AFFINITY = Feature("volumes with the affinity auto", 2)
 VOLUME_MOVES = Feature("volume moves by the leader", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
 ROUTES = Feature("routes", 2)
+CERTIFICATES = Feature("certificates for routes", 2)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -104,6 +105,17 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
     return state.cluster is not None and state.cluster.feature_level >= feature.level
 
 
+_COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
+    commands.AutoscaleService: AUTOSCALE,
+    commands.RunJob: JOBS,
+    commands.RestartService: RESTARTS,
+    commands.RebalanceServices: REBALANCE,
+    commands.UpdateAcme: CERTIFICATES,
+    commands.CreateInternalCA: CERTIFICATES,
+    commands.RecordCertificate: CERTIFICATES,
+}
+
+
 def used_by_command(command: commands.AnyCommand) -> list[Feature]:
     """Return the features that a command uses. Raises InvalidArgument if its spec is malformed."""
     match command:
@@ -116,21 +128,14 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
             labelled += used_by_affinity(spec.labels)
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
-        case commands.AutoscaleService():
-            return [AUTOSCALE]
-        case commands.RunJob():
-            return [JOBS]
-        case commands.RestartService():
-            return [RESTARTS]
-        case commands.RebalanceServices():
-            return [REBALANCE]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.RecordImage() | commands.RecordPlatforms():
             return [IMAGES if isinstance(command, commands.RecordImage) else PLATFORMS]
         case commands.HoldVolume() | commands.RecordVolume() | commands.MoveVolume():
             return [VOLUME_MOVES if isinstance(command, commands.MoveVolume) else VOLUMES]
-    return []
+    feature = _COMMAND_FEATURES.get(type(command))
+    return [feature] if feature else []
 
 
 def require(state: ClusterState, features: list[Feature]) -> list[Change]:

@@ -16,6 +16,7 @@ from swarmpy.model.ids import volume_id
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.objects import (
     AnyObject,
+    Certificate,
     Cluster,
     Config,
     Image,
@@ -60,6 +61,7 @@ class ClusterState:
     configs: Table[Config] = field(default_factory=Table)
     volumes: Table[Volume] = field(default_factory=Table)
     images: Table[Image] = field(default_factory=Table)
+    certificates: Table[Certificate] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 
@@ -161,6 +163,11 @@ class ClusterState:
     def removed_services_with_tasks(self) -> list[str]:
         """Return the sorted IDs of removed services that still have tasks."""
         return sorted(self.indexes["task", "service"].keys() - self.services.rows.keys())
+
+    def certificates_of(self, host: str) -> list[Certificate]:
+        """Return a host's certificates from all issuers, sorted by ID."""
+        rows = self.indexes["certificate", "host"].get(host, _EMPTY)
+        return [rows[key] for key in sorted(rows)]
 
     def volume_on(self, name: str, node_id: str) -> Volume | None:
         """Return the volume `name` of a node."""

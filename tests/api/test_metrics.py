@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import socket
 import subprocess
@@ -12,10 +13,12 @@ from dataclasses import replace
 import aiohttp
 import msgspec
 import pytest
+from msgspec import structs
 
 from swarmpy.api.metrics.endpoint import MAX_CONNECTIONS, MetricsListener
 from swarmpy.model.errors import Unavailable
-from swarmpy.model.objects import JobRun, JobRuns
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.objects import Certificate, JobRun, JobRuns
 from swarmpy.model.specs import SECOND
 from swarmpy.ports import RaftMember, RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
@@ -47,6 +50,12 @@ async def scrape(rig: Rig) -> str:
 @pytest.fixture
 async def leader_text(rig: Rig) -> str:
     key = await rig.create(Labels={"com.docker.stack.namespace": 'a"\nb'})
+    service, host = rig.control.current.services[key], "shop.example.test"
+    spec = json.loads(service.spec)
+    spec["Labels"][ROUTES_LABEL] = host
+    old = Certificate(id="old", host=host, issuer="internal", chain="chain", not_after=2 * 10**18)
+    changes = [Put(structs.replace(service, spec=json.dumps(spec))), Put(old)]
+    rig.control.current = rig.control.current.with_changes(changes)
     counters = become(rig, RaftRole.LEADER)
     counters.restarts[key] = 2
     for seconds in (0.001, 0.3, 60):
@@ -66,6 +75,8 @@ async def address(rig: Rig):
 async def test_the_leader_reports_the_cluster(leader_text: str) -> None:
     assert values(leader_text, "swarmpy_service_running_replicas", service="web", stack='a"\nb') == [2]
     assert values(leader_text, "swarmpy_service_task_restarts_total", service="web") == [2]
+    assert values(leader_text, "swarmpy_route_certificate_failed", host="shop.example.test") == [1]
+    assert values(leader_text, "swarmpy_route_certificate_expiry_timestamp_seconds") == [2e9]
     assert values(leader_text, "swarmpy_raft_reachable_voters") == [2]
     assert sum(values(leader_text, "swarmpy_node_running_tasks")) == 2
     buckets = values(leader_text, "swarmpy_raft_commit_duration_seconds_bucket")

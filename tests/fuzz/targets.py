@@ -12,8 +12,10 @@ import json
 import math
 import re
 import shlex
+import ssl
 import tarfile
 import tempfile
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -72,7 +74,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import codec, compression, messages, platforms
+from swarmpy.model import acme, codec, compression, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -81,7 +83,9 @@ from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
 from swarmpy.model.routes import Backend, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
+from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
+from swarmpy.pki import routes as route_pki
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
@@ -883,6 +887,31 @@ def autoscale_policies(text: str) -> None:
         assert 1 <= policy.min <= policy.max
         assert policy.cpu > 0 or policy.memory > 0
         assert autoscale.MIN_WINDOW <= policy.window <= autoscale.MAX_WINDOW
+
+
+@target(_joined("https://", "ca.test", "ops@", ":", "443", "/dir", "[", "]", "\n", " ", "@"))
+def acme_settings(text: str) -> None:
+    for settings in ((text, None, None), (None, text, None)):
+        with suppress(ValueError):
+            acme.check_settings(*settings)
+            assert all("!" <= char <= "~" for char in text)
+
+
+@target(_joined('{"provider":"a","zones":["a.test"]', ',"options":{"k":', '"v"', "1", "}", "[", "\\ud800"))
+def dns_provider_secrets(text: str) -> None:
+    with suppress(ValueError):
+        assert read_dns_provider(text.encode(errors="replace")).zones
+
+
+@target(st.tuples(st.integers(0, 600), st.binary(min_size=1, max_size=3)))
+def route_certificate_secrets(damage: tuple[int, bytes]) -> None:
+    """A damaged certificate is refused, or yields a bundle that reads back the same."""
+    issued = route_pki.issue(*route_pki.create_ca("fuzz", 2**60), "a.test", 2**60)
+    der, (offset, data) = bytearray(ssl.PEM_cert_to_DER_cert(issued.chain)), damage
+    der[offset : offset + len(data)] = data
+    with suppress(CertificateError), warnings.catch_warnings(action="ignore"):
+        bundle = route_pki.read_bundle((ssl.DER_cert_to_PEM_cert(bytes(der)) + issued.key).encode(), "a.test")
+        assert route_pki.read_bundle((bundle.chain + bundle.key).encode(), "a.test") == bundle
 
 
 @target(st.tuples(st.lists(st.binary(max_size=12) | st.just(b"\2\0\0\0\0\0\0\3")), st.booleans()))

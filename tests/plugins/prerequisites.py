@@ -116,6 +116,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
+    "pebble": lambda: missing_programs(pebble="pebble"),
     "postgres": _postgres,
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
     "browser": lambda: missing_programs(chromium="chromium"),

@@ -23,6 +23,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cron import runs
+from swarmpy.plan.routes import certificates
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
@@ -58,6 +59,7 @@ class _NodeCollector(Collector):
             yield from _cluster(manager.state)
             yield from _nodes(manager.state)
             yield from _services(manager.state)
+            yield from _route_certificates(manager.state)
 
 
 def _daemon(view: NodeView) -> Iterator[Metric]:
@@ -188,6 +190,17 @@ def _scheduled_jobs(state: ClusterState) -> Iterator[Metric]:
     yield _gauge("job_last_success_timestamp_seconds", "When a run last succeeded, or 0.", succeeded)
     yield _gauge("job_next_run_timestamp_seconds", "The next scheduled time.", due)
     yield _gauge("job_last_run_failed", "Whether the last run that finished has failed.", failed)
+
+
+def _route_certificates(state: ClusterState) -> Iterator[Metric]:
+    needed = [({"host": host}, item) for host, item in certificates.needed(state).items()]
+    served = [(labels, one) for labels, item in needed if (one := certificates.served(state, item))]
+    starts = ((labels, item.not_before / SECOND) for labels, item in served)
+    ends = ((labels, item.not_after / SECOND) for labels, item in served)
+    failed = ((labels, bool(item.failure or certificates.obstacle(state, item))) for labels, item in needed)
+    yield _gauge("route_certificate_start_timestamp_seconds", "When the certificate became valid.", starts)
+    yield _gauge("route_certificate_expiry_timestamp_seconds", "When the certificate expires.", ends)
+    yield _gauge("route_certificate_failed", "Whether the last order or renewal has failed.", failed)
 
 
 def _service_labels(service: Service) -> dict[str, str]:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
+from swarmpy.manager.dispatcher.certificates import CertificateFeed, updates
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
@@ -23,6 +24,7 @@ from swarmpy.manager.dispatcher.session import Session, needs_resend
 from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.dispatcher.validation import resolve_node_address
+from swarmpy.manager.routes.watch import may_differ
 from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks
 from swarmpy.model.errors import ClusterError
@@ -67,6 +69,7 @@ class Dispatcher:
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
         self._tables = TableCache(state)
+        self._certificates = CertificateFeed()
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
@@ -92,7 +95,7 @@ class Dispatcher:
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         """Wake the sessions affected by a cluster state change."""
-        if before.cluster is not after.cluster or before.networks is not after.networks:
+        if before.networks is not after.networks or may_differ(before, after):  # which covers the cluster
             wake_all = True
         elif before.nodes is not after.nodes:
             wake_all = self._current_managers(before) != self._current_managers(after)
@@ -289,6 +292,7 @@ class Dispatcher:
                 session.dirty.clear()
                 if not await self._send_cluster(session):
                     return
+                await self._send_certificates(session)
                 await self._send_networks(session, full=first)
                 delay = await self._send_tasks(session, full=first)
                 first = False
@@ -330,6 +334,12 @@ class Dispatcher:
             session.cluster = message
             await session.send(message)
         return True
+
+    async def _send_certificates(self, session: Session) -> None:
+        if (current := self._certificates.current(self._state())) is not None:
+            sent, session.certificates = session.certificates, current
+            for message in updates(sent, current):
+                await session.send(message)
 
     async def _send_networks(self, session: Session, *, full: bool) -> None:
         """Send network table updates. They must precede the tasks that depend on them."""

@@ -70,6 +70,8 @@ class Session:
     """The last assignment built for each task, with the task and service it was built from."""
     payloads: set[Reference] = field(default_factory=set)
     """Secrets and configs sent to the agent."""
+    certificates: m.RouteCertificates | None = None
+    """The certificates that the agent has."""
     seq: int = 0
     period: float = 0.0
     """The agent's heartbeat period in seconds: that of the Welcome until a heartbeat confirms another."""

@@ -13,6 +13,7 @@ from swarmpy.plan import features
 from swarmpy.plan.admission import (
     adoption,
     autoscale,
+    certificates,
     cluster,
     cron,
     files,
@@ -40,6 +41,7 @@ def admit(
     """
     feature_changes = features.require(state, features.used_by_command(command))
     changes, result = _admit(now, state, command, voters)
+    certificates.check_routes(state, changes)
     return [*feature_changes, *changes], result
 
 
@@ -69,10 +71,8 @@ def _admit(
             return volume.admit(now, state, command)
         case c.RecordImage() | c.RecordPlatforms() | c.UntagImage() | c.PruneImages():
             return images.admit(state, command)
-        case c.InitCluster() | c.UpdateCluster() | c.AddPools() | c.ConfirmRotation():
-            return _admit_cluster(now, state, command)
         case _:
-            return _admit_node(now, state, command, voters)
+            return _admit_cluster(now, state, command, voters)
 
 
 def _admit_service(
@@ -94,7 +94,7 @@ def _admit_service(
 
 
 def _admit_cluster(
-    now: int, state: ClusterState, command: c.InitCluster | c.UpdateCluster | c.AddPools | c.ConfirmRotation
+    now: int, state: ClusterState, command: c.ClusterCommand | c.NodeCommand, voters: Mapping[str, bool]
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.InitCluster():
@@ -105,6 +105,10 @@ def _admit_cluster(
             return cluster.add_pools(now, state, command)
         case c.ConfirmRotation():
             return ca_rotation.confirm(now, state, command)
+        case c.UpdateAcme() | c.CreateInternalCA() | c.RecordCertificate():
+            return certificates.admit(state, command)
+        case _:
+            return _admit_node(now, state, command, voters)
 
 
 def _admit_file(

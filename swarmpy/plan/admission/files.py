@@ -14,6 +14,7 @@ from swarmpy.model.kinds import REGISTRY, Kind
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
+from swarmpy.plan.admission import certificates
 from swarmpy.plan.admission import service as services
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -68,6 +69,8 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionRes
             revision=current.revision + 1,
             created_at=current.created_at,
         )
+        if isinstance(current, Secret):
+            certificates.check_revision(state, current)
         changes.append(Put(current, f"{kind.name} update"))
     elif spec.labels != current.view.labels:
         changes.append(Put(replace(current, spec=text), f"{kind.name} update"))
@@ -90,6 +93,8 @@ def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> AdmissionRe
         raise InvalidArgument(
             f"{kind.name} '{item.name}' is in use by the following {noun}: {', '.join(names)}"
         )
+    if isinstance(item, Secret):
+        certificates.check_removal(state, item)
     return [Delete(kind.name, key, f"{kind.name} remove") for key in ids], c.Result(id=item.id)
 
 

@@ -6,6 +6,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
+from swarmpy.plan.admission import certificates
 from swarmpy.plan.stack.diff import differences
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import NAMESPACE_LABEL, File, FileKind, Step, owned
@@ -71,6 +72,8 @@ def _obstacle(draft: Draft, original: ClusterState, kind: FileKind, name: str) -
     ids = [revision.id for revision in state.revisions(REGISTRY[kind], name)]
     if users := sorted(service.name for service in state.services_using(REGISTRY[kind], ids)):
         return f", but service {', '.join(users)} still uses it"
+    if kind == "secret" and (user := certificates.user_of(state, state.secrets[ids[-1]])):
+        return f", but {user} still uses it"
     if not draft.stack.prune_files:
         return ": --prune removes it"
     for service in state.services:

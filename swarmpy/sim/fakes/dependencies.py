@@ -147,6 +147,7 @@ class SimDependencies:
         self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
         self.engine = machine.make_engine()
         self.images = None
+        self.acme = machine.sim.acme
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
         self.sockets = machine.make_sockets()

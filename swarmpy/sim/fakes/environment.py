@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from swarmpy.ports import NetworkPorts, Peer
+from swarmpy.sim.fakes.acme import SimAcme
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
@@ -213,6 +214,7 @@ class Simulation:
         self.loop = SimLoop(max_time=max_time)
         self.trace = Trace(lambda: self.loop.now, max_lines=trace_lines, sink=sink)
         self.net = SimNet(self.loop, f"{seed} net", self.trace)
+        self.acme = SimAcme(SimClock(lambda: self.loop.now).now)
         self.fault_rng = self.make_rng("faults")
         self.machines: dict[str, SimMachine] = {}
         self.address_changes = 0

@@ -35,6 +35,11 @@ MAX_NAMES = 5
 def run(parsed: ParsedArgs) -> int:
     """Show or rotate the root CA."""
     client = Client(parsed.host)
+    if parsed.get_bool("internal"):
+        if others := sorted(parsed.given - {"internal", "quiet"}):
+            raise CommandError(f"--{others[0]} applies to the nodes' CA: omit it or --internal")
+        echo(client.get("/swarmpy/v1/internal-ca")["Certificate"].strip())
+        return 0
     if not parsed.get_bool("rotate"):
         for flag in ("ca-cert", "ca-key", "cert-expiry"):
             if parsed.has(flag):

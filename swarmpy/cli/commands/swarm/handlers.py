@@ -7,6 +7,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
+from swarmpy.cli.commands.swarm import acme
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
@@ -62,7 +63,7 @@ def report_interrupted(action: str) -> int:
 
 def init(parsed: ParsedArgs) -> int:
     """Create a cluster."""
-    availability = _availability(parsed)
+    availability, acme_settings = _availability(parsed), acme.read_settings(parsed)
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)
@@ -91,6 +92,8 @@ def init(parsed: ParsedArgs) -> int:
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
     if parsed.get_bool("autolock"):
         _print_unlock_key(client)
+    if acme_settings:
+        client.call("POST", acme.PATH, acme_settings)
     return 0
 
 
@@ -210,12 +213,14 @@ def update(parsed: ParsedArgs) -> int:
         echo(command_help(command, parsed.path))
         return 0
     client = Client(parsed.host)
+    if acme_settings := acme.read_settings(parsed):
+        client.call("POST", acme.PATH, acme_settings)
     pools = parsed.get_list("default-addr-pool-add")
     if pools:
         client.call("POST", "/swarmpy/v1/address-pools", {"Add": pools})
-        if parsed.given == {"default-addr-pool-add"}:
-            echo("Swarm updated.")
-            return 0
+    if parsed.given <= {"default-addr-pool-add", *acme.FLAG_NAMES}:
+        echo("Swarm updated.")
+        return 0
     cluster = client.get("/swarm")
     spec = cluster["Spec"]
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))

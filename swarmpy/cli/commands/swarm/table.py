@@ -66,6 +66,22 @@ SPEC_FLAGS = (
         pointer=True,
     ),
 )
+ACME_FLAGS = (
+    Flag(
+        "acme-email",
+        STRING,
+        "Order certificates for routes with this contact address, and accept the CA's terms; "
+        '"none" stops that (swarmpy extension)',
+    ),
+    Flag("acme-directory", STRING, "URL of an ACME CA other than Let's Encrypt (swarmpy extension)"),
+    Flag("acme-ca-file", STRING, "PEM file with the root that verifies the ACME server (swarmpy extension)"),
+    Flag(
+        "acme-self-check",
+        BOOL,
+        "Request a test token through each name before ordering (swarmpy extension)",
+        default="true",
+    ),
+)
 ADDRESS_FLAGS = (
     Flag("advertise-addr", STRING, 'Advertised address (format: "<ip|interface>[:port]")'),
     Flag(
@@ -87,6 +103,7 @@ GROUP = CommandGroup(
             flags=(
                 *ADDRESS_FLAGS,
                 *SPEC_FLAGS,
+                *ACME_FLAGS,
                 AUTOLOCK,
                 AVAILABILITY,
                 Flag(
@@ -143,11 +160,17 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.swarm.handlers:update",
             flags=(
                 *SPEC_FLAGS,
+                *ACME_FLAGS,
                 Flag(
                     "autolock",
                     BOOL,
                     "Change manager autolocking setting",
                     field="EncryptionConfig.AutoLockManagers",
+                ),
+                Flag(
+                    "acme-dns-secret",
+                    STRING,
+                    "Secret with the DNS provider for wildcard certificates (swarmpy extension)",
                 ),
                 Flag(
                     "default-addr-pool-add",
@@ -171,6 +194,7 @@ GROUP = CommandGroup(
                 CERT_EXPIRY,
                 Flag("detach", BOOL, "Exit immediately instead of waiting for the rotation", short="d"),
                 EXTERNAL_CA,
+                Flag("internal", BOOL, "Display the CA of routes with tls=internal (swarmpy extension)"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
                 Flag("rotate", BOOL, "Rotate the root CA, to a generated one unless --ca-cert is given"),
             ),

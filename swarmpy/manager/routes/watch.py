@@ -1,0 +1,50 @@
+"""Notices changes that concern certificates, so that a cluster without routes never imports their planner."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from swarmpy.manager.store import Store
+from swarmpy.model.commands import AnyCommand, Result
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.ports import Clock
+from swarmpy.ports.acme import Acme
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import changed_ids
+
+
+def may_differ(before: ClusterState, after: ClusterState) -> bool:
+    """Return whether a state change can affect certificates."""
+    if before.cluster is not after.cluster or before.certificates is not after.certificates:
+        return True
+    if before.secrets is not after.secrets and has_routes(after):
+        return True
+    for key in changed_ids(before.services, after.services):
+        old, new = (state.services.get(key) for state in (before, after))
+        if (old and old.view.labels.get(ROUTES_LABEL)) != (new and new.view.labels.get(ROUTES_LABEL)):
+            return True
+    return False
+
+
+def has_routes(state: ClusterState) -> bool:
+    """Return whether there is a route, or a certificate of a former one."""
+    services = state.services.rows.values()
+    return bool(len(state.certificates)) or any(ROUTES_LABEL in service.spec for service in services)
+
+
+async def issue_certificates(
+    store: Store, submit: Callable[[AnyCommand], Awaitable[Result]], clock: Clock, acme: Acme
+) -> None:
+    """Wait for the first route, then run the issuer until cancelled."""
+    changed = asyncio.Event()
+    unwatch = store.watch(lambda before, after: changed.set() if may_differ(before, after) else None)
+    try:
+        while not has_routes(store.state):
+            await changed.wait()
+            changed.clear()
+        from swarmpy.manager.routes.certificates import CertificateIssuer
+
+        await CertificateIssuer(store, submit, clock, acme, changed).run()
+    finally:
+        unwatch()

@@ -1,0 +1,35 @@
+"""The JSON in the secret that `--acme-dns-secret` names."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+_Zone = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=253)]
+EXAMPLE = '{"provider": "cloudflare", "zones": ["example.com"], "options": {"auth_token": "..."}}'
+
+
+class DnsProvider(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A provider of the Lexicon library, and the zones whose names are validated with DNS-01."""
+
+    provider: Annotated[str, msgspec.Meta(pattern=r"\A[a-z][a-z0-9]*\Z", max_length=40)]
+    zones: Annotated[tuple[_Zone, ...], msgspec.Meta(min_length=1)]
+    options: dict[str, str] = {}
+    propagation_seconds: Annotated[int, msgspec.Meta(ge=0, le=1800)] = 60
+
+    def __repr__(self) -> str:
+        return f"DnsProvider(provider={self.provider!r})"
+
+    def zone_of(self, host: str) -> str:
+        """Return the most specific zone that contains `host`, or ""."""
+        return max((zone for zone in self.zones if f".{host}".endswith(f".{zone}")), key=len, default="")
+
+
+def read_dns_provider(data: bytes) -> DnsProvider:
+    """Decode a secret. Raises ValueError, whose message quotes none of its values."""
+    try:
+        return msgspec.json.decode(data, type=DnsProvider)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        reason = str(error) if isinstance(error, msgspec.DecodeError) else "JSON is malformed"
+        raise ValueError(f"{reason}; expected JSON such as {EXAMPLE}") from None

@@ -1,0 +1,143 @@
+"""Admission of the ACME settings and of routes' certificates, and checks of the secrets that they name."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from swarmpy.model import acme
+from swarmpy.model import commands as c
+from swarmpy.model.errors import InvalidArgument, OutOfSequence
+from swarmpy.model.kinds import SECRET
+from swarmpy.model.objects import AcmeAccount, Cluster, Secret, Service
+from swarmpy.model.specs.dns_provider import read_dns_provider
+from swarmpy.pki.errors import CertificateError
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.features import CERTIFICATES
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.snapshot import ClusterState
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
+
+
+def admit(state: ClusterState, command: c.CertificateCommand) -> tuple[list[Change], c.Result]:
+    """Admit a command. Raises ClusterError."""
+    cluster = require_cluster(state)
+    cluster = replace(cluster, feature_level=max(cluster.feature_level, CERTIFICATES.level))
+    match command:
+        case c.UpdateAcme():
+            return [
+                Put(replace(cluster, acme=_account(state, cluster, command)), "ACME settings")
+            ], c.Result()
+        case c.CreateInternalCA():
+            created = replace(cluster, internal_ca=command.authority)
+            return [] if cluster.internal_ca else [Put(created, "internal CA created")], c.Result()
+        case c.RecordCertificate(certificate=item):
+            stored = state.certificates.get(item.id)
+            if item.version != (stored.version if stored else 0):
+                raise OutOfSequence
+            change = Delete("certificate", item.id, "unused") if command.remove else Put(item, "certificate")
+            return [change], c.Result(id=item.id)
+
+
+def _account(state: ClusterState, cluster: Cluster, command: c.UpdateAcme) -> AcmeAccount:
+    try:
+        acme.check_settings(command.email, command.directory, command.ca_bundle)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    if command.dns_secret:
+        if (secret := state.named(SECRET, command.dns_secret)) is None:
+            raise InvalidArgument(f"secret {command.dns_secret} not found: create it first")
+        _check_provider(secret)
+    account = cluster.acme or AcmeAccount(directory="", key=command.key, thumbprint=command.thumbprint)
+    names = ("email", "directory", "ca_bundle", "dns_secret", "self_check")
+    account = replace(
+        account, **{name: value for name in names if (value := getattr(command, name)) is not None}
+    )
+    return replace(
+        account, directory=account.directory or acme.DEFAULT_DIRECTORY, revision=account.revision + 1
+    )
+
+
+def check_routes(state: ClusterState, changes: list[Change]) -> None:
+    """Raise InvalidArgument if a service gets a route whose secret cannot serve its host."""
+    for change in changes:
+        if isinstance(change, Put) and isinstance(change.item, Service):
+            _check_service(state, change.item)
+
+
+def _check_service(state: ClusterState, service: Service) -> None:
+    old = state.services.get(service.id)
+    known = old.requested.view.routes if old else ()
+    for route in service.requested.view.routes:
+        if route.secret and route not in known:
+            name = _secret_name(state, service, route)
+            if (secret := state.named(SECRET, name)) is None:
+                raise InvalidArgument(
+                    f"secret {name} of route {route.address} not found: create it with "
+                    f"'cat fullchain.pem privkey.pem | swarmpy secret create {name} -'"
+                )
+            _check_bundle(secret, route.host)
+
+
+def check_revision(state: ClusterState, secret: Secret) -> None:
+    """Raise InvalidArgument if new content would not suit the routes or ACME settings that use the secret."""
+    if _is_dns_secret(state, secret):
+        _check_provider(secret)
+    for host in _hosts_using(state, secret):
+        _check_bundle(secret, host)
+
+
+def check_removal(state: ClusterState, secret: Secret) -> None:
+    """Raise InvalidArgument if a route or the ACME settings use the secret."""
+    if user := user_of(state, secret):
+        raise InvalidArgument(f"secret '{secret.name}' is in use by {user}: change that first")
+
+
+def user_of(state: ClusterState, secret: Secret) -> str:
+    """Return the route or setting that uses the secret, or ""."""
+    if _is_dns_secret(state, secret):
+        return "the cluster's --acme-dns-secret"
+    return next((f"route {host}" for host in _hosts_using(state, secret)), "")
+
+
+def _is_dns_secret(state: ClusterState, secret: Secret) -> bool:
+    account = state.cluster.acme if state.cluster else None
+    return account is not None and account.dns_secret.lower() == secret.name.lower()
+
+
+def _hosts_using(state: ClusterState, secret: Secret) -> list[str]:
+    return sorted(
+        {
+            route.host
+            for service in state.services
+            for route in (*service.view.routes, *service.requested.view.routes)
+            if route.secret and _secret_name(state, service, route).lower() == secret.name.lower()
+        }
+    )
+
+
+def _secret_name(state: ClusterState, service: Service, route: Route) -> str:
+    from swarmpy.plan.routes.certificates import secret_name
+
+    return secret_name(state, service, route)
+
+
+def _check_provider(secret: Secret) -> None:
+    try:
+        read_dns_provider(secret.data)
+    except ValueError as error:
+        raise InvalidArgument(f"secret {secret.name} does not describe a DNS provider: {error}") from None
+
+
+def _check_bundle(secret: Secret, host: str) -> None:
+    from swarmpy.pki.routes import read_bundle
+
+    try:
+        read_bundle(secret.data, host)
+    except CertificateError as error:
+        raise InvalidArgument(
+            f"secret {secret.name} {error}: it must hold the certificate chain of {host} and its key, as PEM"
+        ) from None
