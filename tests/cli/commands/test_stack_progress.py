@@ -117,6 +117,17 @@ def test_a_failed_rollout_points_to_where_the_cause_is(monkeypatch, status, hint
         progress.wait_for_services(SimpleNamespace(call=lambda *_: reply), ["1"], quiet=True)
 
 
+@pytest.mark.parametrize(("cause", "explained"), [("exit code 0", True), ("exit code 3", False)])
+def test_a_service_that_keeps_exiting_with_0_is_told_how_to_run_once(monkeypatch, cause, explained):
+    monkeypatch.setattr(progress, "MAX_SLOT_FAILURES", 1)
+    monkeypatch.setattr(progress, "MIN_FAILING_SECONDS", 0)
+    failing = {"cause": cause, "summary": cause, "count": 1, "looping": True, "log_task": ""}
+    reply = {"services": [STARTING | crash(1) | {"id": "1", "name": "a", "failing": failing}]}
+    with pytest.raises(CommandError) as raised:
+        progress.wait_for_services(SimpleNamespace(call=lambda *_: reply, host=""), ["1"], quiet=True)
+    assert ('restart: "no"' in str(raised.value)) == explained
+
+
 @pytest.mark.parametrize(
     ("warning", "text"),
     [

@@ -116,6 +116,19 @@ class RolloutProgress:
         self.text, self.done, self.failed = f"failed: {reason}", True, True
 
 
+def _hint(status: dict[str, Any]) -> str:
+    """Return what to do about a failed rollout."""
+    name, failing = status["name"], status.get("failing") or {}
+    if status.get("held") or status["pending"]:  # tasks that have not started have no logs
+        return f"see 'swarmpy explain {name}'"
+    if failing.get("cause") == "exit code 0":
+        return (
+            "it exits with 0, and a service is started again by default: to run it only once, set "
+            '`restart: "no"` in the stack file, or --restart-condition none'
+        )
+    return f"see 'swarmpy service ps --no-trunc {name}' and 'service logs {name}'"
+
+
 def wait_for_services(
     client: Client,
     ids: Iterable[str],
@@ -142,11 +155,7 @@ def wait_for_services(
                     outcomes[status["id"]].warnings(status)
                 if rollout.failed:
                     outcomes[status["id"]].update_failure(client, status)
-                    hint = "see 'swarmpy service ps --no-trunc {0}' and 'service logs {0}'".format(
-                        status["name"]
-                    )
-                    if status.get("held") or status["pending"]:  # tasks that have not started have no logs
-                        hint = f"see 'swarmpy explain {status['name']}'"
+                    hint = _hint(status)
                     failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
             removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
