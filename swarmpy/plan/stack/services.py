@@ -19,7 +19,7 @@ from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
-from swarmpy.plan.stack.bind_placement import Placement, is_node_constraint
+from swarmpy.plan.stack.bind_placement import Placement, checked_mounts, is_node_constraint
 from swarmpy.plan.stack.diff import differences
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import Difference, StackError, Step
@@ -140,6 +140,18 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
         draft.state = before
         draft.steps.pop()
         draft.add(Step("service", old.name, "keep", old.id))
+        if runs_once and (paths := _project_sources(draft, desired)):
+            note = (
+                f"the job does not run again, even if {' or '.join(paths)} has changed: "
+                f"'swarmpy service update --force {old.name}' runs it, also before a deployment"
+            )
+            draft.amend(notes=(note,))
+
+
+def _project_sources(draft: Draft, spec: ServiceSpec) -> list[str]:
+    """Return the paths of the project that the service binds. Their content is not part of its spec."""
+    binds = {mount.source: draft.stack.binds.get(mount.source) for mount in checked_mounts(spec)}
+    return [source for source, bind in binds.items() if bind and bind.project_path and bind.has_content]
 
 
 def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool) -> str:

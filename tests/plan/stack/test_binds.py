@@ -238,6 +238,28 @@ def test_job_does_not_run_again_because_more_nodes_have_its_source():
     assert actions(stage.deploy(job)) == [("service", "keep")]
 
 
+@pytest.mark.parametrize(
+    ("source", "binds", "read_only", "noted"),
+    [
+        (DATA, {PATH: Bind(project_path="x", has_content=True)}, True, True),
+        (DATA, {PATH: Bind(project_path="x", has_content=True)}, False, True),
+        (FILE, project_file(), False, True),
+        (FILE, project_file(), True, False),  # sent as a config, so a change runs the job
+        (DATA, {}, True, False),
+    ],
+)
+def test_unchanged_job_says_that_it_does_not_see_changes_in_the_project(source, binds, read_only, noted):
+    stage = cluster(m1=source)
+    job = service("job", mounts=[bind(read_only=read_only)], Mode={"ReplicatedJob": {}})
+    assert not any("does not run again" in note for note in stage.deploy(job, binds=binds)[-1].notes)
+    stage.report(stage.tasks()[0], TaskState.COMPLETE)
+    note = (
+        f"the job does not run again, even if {PATH} has changed: "
+        "'swarmpy service update --force job' runs it, also before a deployment"
+    )
+    assert (note in stage.deploy(job, binds=binds)[-1].notes) == noted
+
+
 @pytest.mark.parametrize("seed", range(25))
 def test_database_never_runs_without_its_data(seed):
     """Nodes fail, join and get stale or empty copies, and the stack is removed and deployed, in any order."""
