@@ -112,6 +112,8 @@ class Handler(BaseHTTPRequestHandler):
             cluster.pools += body["Add"]
             cluster.next()
             return 200, None
+        if path == "/swarmpy/v1/acme":
+            return 200, None
         if path == "/swarmpy/v1/explain":
             return 200, self.server.explanation
         if path == "/swarmpy/v1/net/doctor":

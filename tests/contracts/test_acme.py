@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 
 import aiohttp
@@ -96,6 +96,23 @@ async def serve(app: web.Application, port: int, context: ssl.SSLContext | None 
     await runner.setup()
     await web.TCPSite(runner, LOOPBACK, port, ssl_context=context).start()
     return runner
+
+
+async def stop(runner: web.AppRunner) -> None:
+    """Wait for the client to close its connections. uvloop cannot close with a TLS connection open."""
+    async with asyncio.timeout(60):
+        while runner.server.connections:
+            await asyncio.sleep(0.01)
+    await runner.cleanup()
+
+
+def server_identity(folder) -> tuple[str, pki.Bundle, ssl.SSLContext]:
+    root, root_key = pki.create_ca("test", time.time_ns())
+    own = pki.issue(root, root_key, "localhost", time.time_ns())
+    (folder / "own.pem").write_text(own.chain + own.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(folder / "own.pem")
+    return root, own, context
 
 
 @pytest.fixture
@@ -251,15 +268,31 @@ async def test_the_self_check_tolerates_a_node_that_is_down(real, monkeypatch):
     await real.acme.self_check(real.account, HOST)
 
 
+@pytest.mark.parametrize("ours", [True, False])
+async def test_the_self_check_follows_a_redirect_to_https(tmp_path, ours):
+    """A CDN redirects in front of this cluster. So does the server that the name pointed to before."""
+    account = new_account("https://ca.test/dir")
+
+    async def handle(request):
+        if not request.secure:
+            raise web.HTTPFound(f"https://localhost:{runner.addresses[1][1]}{request.path}")
+        text = f"{request.match_info['token']}.{account.thumbprint}"
+        return web.Response(text=text) if ours else web.Response(status=404)
+
+    app = web.Application()
+    app.router.add_get("/.well-known/acme-challenge/{token}", handle)
+    runner = await serve(app, 0)
+    await web.TCPSite(runner, LOOPBACK, 0, ssl_context=server_identity(tmp_path)[2]).start()
+    with nullcontext() if ours else pytest.raises(AcmeError, match="with HTTP 404"):
+        await AcmeClient(runner.addresses[0][1]).self_check(account, "localhost")
+    await stop(runner)
+
+
 async def test_renewal_information_replaces_and_retry_after(tmp_path):
     """Debian's Pebble has neither ARI nor rate limits, so a scripted server stands in."""
     import josepy
 
-    root, root_key = pki.create_ca("test", time.time_ns())
-    own = pki.issue(root, root_key, "localhost", time.time_ns())
-    (tmp_path / "own.pem").write_text(own.chain + own.key)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "own.pem")
+    root, own, context = server_identity(tmp_path)
     refusals, orders = [], []
 
     async def handle(request):
@@ -291,8 +324,5 @@ async def test_renewal_information_replaces_and_retry_after(tmp_path):
         with pytest.raises(AcmeError, match="too many; this is a rate limit") as caught:
             await acme.place(account, HOST, own.chain)
         assert (caught.value.retry_after, len(orders)) == (7200, 3)
-        async with asyncio.timeout(60):
-            while runner.server.connections:  # the client leaves none open
-                await asyncio.sleep(0.01)
     finally:
-        await runner.cleanup()
+        await stop(runner)

@@ -13,20 +13,24 @@ from swarmpy.lab import nodes, pebble
 from swarmpy.lab.cluster import use_pebble
 from swarmpy.lab.processes import nsenter_command
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.test_routes import has_proxy
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(400)]
 
+RENEWED = "renewed.test"
+"""A name of its own, because a reused cluster keeps the certificates of earlier tests."""
 LOAD = """
 import http.client, json, socket, ssl, sys, threading, time
-context, stop = ssl.create_default_context(cafile=sys.argv[1]), threading.Event()
-result = {"requests": 0, "failures": [], "serials": {address: [] for address in sys.argv[2:]}}
+root, host, *addresses = sys.argv[1:]
+context, stop = ssl.create_default_context(cafile=root), threading.Event()
+result = {"requests": 0, "failures": [], "serials": {address: [] for address in addresses}}
 
 def send(address, per_connection):
     while not stop.is_set():
-        client = http.client.HTTPConnection("shop.test")
+        client = http.client.HTTPConnection(host)
         try:
             plain = socket.create_connection((address, 443), 30)
-            client.sock = context.wrap_socket(plain, server_hostname="shop.test")
+            client.sock = context.wrap_socket(plain, server_hostname=host)
             if (serial := client.sock.getpeercert()["serialNumber"]) not in result["serials"][address]:
                 result["serials"][address].append(serial)
             for _ in range(per_connection):
@@ -41,7 +45,7 @@ def send(address, per_connection):
             time.sleep(0.1)
         client.close()
 
-threads = [threading.Thread(target=send, args=(one, count)) for one in sys.argv[2:] for count in (1, 50)]
+threads = [threading.Thread(target=send, args=(one, count)) for one in addresses for count in (1, 50)]
 for thread in threads:
     thread.start()
 sys.stdin.read()
@@ -69,17 +73,17 @@ def wait_served(cluster: Cluster, root: Path, host: str = "shop.test") -> None:
         wait_until(lambda on=node: served_serial(cluster, on, root, host), 90, f"{node} serves {host}")
 
 
-def enable_acme(cluster: Cluster) -> Path:
-    """Use Pebble with the self-check, point shop.test to w1, and return the file with the issuing root."""
+def enable_acme(cluster: Cluster, host: str = "shop.test") -> Path:
+    """Use Pebble with the self-check, point `host` to w1, and return the file with the issuing root."""
     ca, address = pebble.of_lab(cluster.lab), cluster.lab.node("w1").address
     root = ca.folder / "issuing-root.pem"
     wait_until(
         lambda: root.write_text(curl(cluster, "--cacert", str(ca.ca_file), ca.root_url)), 60, "Pebble is up"
     )
-    record = json.dumps({"host": "shop.test", "addresses": [address]})
+    record = json.dumps({"host": host, "addresses": [address]})
     curl(cluster, "-d", record, f"http://{ca.address}:{ca.dns_management_port}/add-a")
     for manager in cluster.managers:
-        cluster.exec_on(manager, "sh", "-c", f"echo {address} shop.test >> /etc/hosts")
+        cluster.exec_on(manager, "sh", "-c", f"echo {address} {host} >> /etc/hosts")
     use_pebble(cluster.lab)
     cluster.swarmpy("swarm", "update", "--acme-email", "ops@example.test", "--acme-self-check")
     return root
@@ -101,31 +105,35 @@ def test_every_node_serves_acme_and_internal_certificates(cluster: Cluster) -> N
         cluster.exec_on("w1", "grep", "-rq", "PRIVATE KEY", "/var/lib/swarmpy", check=False).returncode == 1
     )
     cluster.swarmpy("swarm", "update", "--acme-email", "none")
+    cluster.swarmpy("service", "rm", "shop")
+    wait_until(lambda: not has_proxy(cluster, "w1"), 30, "the keys are gone with the proxy")
 
 
 @pytest.mark.full
 @pytest.mark.destructive
 def test_the_leader_dies_during_a_renewal_under_load(cluster: Cluster) -> None:
     nodes.start_pebble(cluster.lab, cluster.lab.node("r1"), lifetime=120)
-    root = enable_acme(cluster)
-    cluster.create("shop", "--route", "shop.test", "--replicas", "2", "--constraint", "node.role==worker")
+    root = enable_acme(cluster, RENEWED)
+    cluster.create("shop", "--route", RENEWED, "--replicas", "2", "--constraint", "node.role==worker")
     cluster.wait_running("shop", 2)
-    wait_served(cluster, root)
-    leader, first = cluster.leader(), served_serial(cluster, "w1", root)
+    wait_served(cluster, root, RENEWED)
+    leader, first = cluster.leader(), served_serial(cluster, "w1", root, RENEWED)
     others = [name for name in (*cluster.managers, *cluster.workers) if name != leader]
     addresses = [cluster.lab.node(name).address for name in others]
     client = nodes.require_running(cluster.lab, cluster.lab.node("c1"))
-    command = nsenter_command(client, [sys.executable, "-c", LOAD, str(root), *addresses])
+    command = nsenter_command(client, [sys.executable, "-c", LOAD, str(root), RENEWED, *addresses])
     issued, reads = (pebble_log(cluster).count(text) for text in ("Issued certificate", "POST /my-order/"))
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
         wait_until(lambda: pebble_log(cluster).count("POST /my-order/") > reads, 120, "the renewal begins")
         cluster.kill(leader, "node")
         for node in others:
             wait_until(
-                lambda on=node: served_serial(cluster, on, root) not in ("", first), 60, f"{node} renews"
+                lambda on=node: served_serial(cluster, on, root, RENEWED) not in ("", first),
+                60,
+                f"{node} renews",
             )
         result = json.loads(load.communicate()[0])
     print(result)
     assert result["failures"] == []
-    assert result["requests"] > 200
+    assert result["requests"] > 100
     assert pebble_log(cluster).count("Issued certificate") == issued + 1

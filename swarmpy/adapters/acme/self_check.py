@@ -8,6 +8,7 @@ import secrets
 import socket
 
 import aiohttp
+from yarl import URL
 
 from swarmpy.ports.acme import AcmeError
 
@@ -39,21 +40,17 @@ async def run(host: str, port: int, thumbprint: str) -> None:
 
 async def _request(host: str, address: str, port: int, thumbprint: str) -> AcmeError | None:
     token = secrets.token_urlsafe(32)
-    expected, literal = f"{token}.{thumbprint}".encode(), f"[{address}]" if ":" in address else address
-    url = f"http://{literal}:{port}/.well-known/acme-challenge/{token}"
+    url = URL.build(scheme="http", host=address, port=port, path=f"/.well-known/acme-challenge/{token}")
     try:
-        async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT)) as session,
-            session.get(url, headers={"Host": host}, allow_redirects=False) as reply,
-        ):
-            # A CDN may redirect to HTTPS. The CA follows that, and is left to judge the result.
-            if reply.headers.get("Location", "").endswith(token):
-                return None
-            if reply.status == 200 and (await reply.content.read(1024)).strip() == expected:
-                return None
-            answer = f"HTTP {reply.status}"
-    except (aiohttp.ClientResponseError, ValueError):
-        answer = "something other than HTTP"
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:
+            status, location, body = await _get(session, url, host)
+            if location.scheme == "https" and location.host == host:  # as a CDN in front of the nodes may do
+                status, _, body = await _get(session, location.with_host(address), host)
+        if status == 200 and body.strip() == f"{token}.{thumbprint}".encode():
+            return None
+        answer = f"HTTP {status}"
+    except (aiohttp.ClientResponseError, aiohttp.ClientSSLError, ValueError):
+        answer = "an invalid reply"
     except (aiohttp.ClientError, OSError) as error:
         code = getattr(error, "errno", None)
         return AcmeError(
@@ -65,3 +62,16 @@ async def _request(host: str, address: str, port: int, thumbprint: str) -> AcmeE
         f"{host} points to {address}, which answers the test challenge with {answer} instead of this "
         "cluster's token: point its A and AAAA records to the nodes"
     )
+
+
+async def _get(session: aiohttp.ClientSession, url: URL, host: str) -> tuple[int, URL, bytes]:
+    """Return the status, the Location and the start of the body. Like the CA, accept any certificate."""
+    name = host if url.scheme == "https" else None
+    async with session.get(
+        url, headers={"Host": host}, allow_redirects=False, ssl=False, server_hostname=name
+    ) as reply:
+        try:
+            body = await reply.content.readexactly(1024)
+        except asyncio.IncompleteReadError as short:
+            body = short.partial
+        return reply.status, URL(reply.headers.get("Location", "")), body

@@ -29,7 +29,7 @@ class DnsProvider(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 def read_dns_provider(data: bytes) -> DnsProvider:
     """Decode a secret. Raises ValueError, whose message quotes none of its values."""
     try:
-        return msgspec.json.decode(data, type=DnsProvider)
+        return msgspec.json.decode(data.removeprefix(b"\xef\xbb\xbf"), type=DnsProvider)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         reason = str(error) if isinstance(error, msgspec.DecodeError) else "JSON is malformed"
         raise ValueError(f"{reason}; expected JSON such as {EXAMPLE}") from None

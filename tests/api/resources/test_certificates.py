@@ -1,0 +1,33 @@
+"""The ACME settings and the internal CA in the API."""
+
+from __future__ import annotations
+
+import json
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import CreateInternalCA
+from swarmpy.model.objects import InternalCA
+from swarmpy.state.changes import Put
+from tests.api.conftest import Rig
+
+PATH = "/swarmpy/v1/acme"
+
+
+async def test_settings_and_the_root_are_shown_but_no_key(rig: Rig) -> None:
+    state = rig.control.current
+    rig.control.evolve([Put(replace(state.cluster, feature_level=2))])
+    assert (await rig.call("GET", "/swarmpy/v1/internal-ca"))[0] == 404
+    await rig.control.submit(CreateInternalCA(authority=InternalCA("root", "PRIVATE KEY")))
+    settings = {"Email": "ops@example.test", "Directory": "https://ca.test/dir"}
+    assert (await rig.call("POST", PATH, settings))[0] == 200
+    for bad in ({"Email": "ops"}, {"Email": 1}, {"Key": "x"}, {"DNSSecret": "nosuch"}):
+        assert (await rig.call("POST", PATH, bad))[0] == 400
+    assert await rig.call("GET", PATH) == (
+        200,
+        {**settings, "CABundle": "", "DNSSecret": "", "SelfCheck": True},
+    )
+    assert await rig.call("GET", "/swarmpy/v1/internal-ca") == (200, {"Certificate": "root"})
+    for path in ("/swarm", "/info", "/swarmpy/v1/summary", "/swarmpy/v1/status"):
+        status, reply = await rig.call("GET", path)
+        assert (status, "PRIVATE KEY" in json.dumps(reply)) == (200, False)
