@@ -43,6 +43,7 @@ from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
 from swarmpy.api.stacks.handlers import StacksApi
+from swarmpy.api.stacks.releases import ReleasesApi
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
@@ -184,6 +185,7 @@ class ApiServer:
             SecretsConfigsApi(context, "secret"),
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
+            ReleasesApi(context),
             ProgressApi(context),
             JobRunsApi(context),
             RebalanceApi(context),

@@ -22,6 +22,7 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
+from swarmpy.manager.releases import ReleaseDriver
 from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
@@ -297,6 +298,8 @@ class Manager:
                 volumes = self._store, self._streams.open, self._writer.submit
                 group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
+                releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
+                group.create_task(releases.run(), name="releases")
                 group.create_task(self._reachability.run(), name="reachability")
                 if self._acme is not None:
                     issuer = issue_certificates(self._store, self._writer.submit, self._clock, self._acme)

@@ -22,11 +22,11 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgument, Unavailable
 from swarmpy.model.ids import node_id_of
-from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
 from swarmpy.plan.cron.clock import align
 from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.pipeline.reconcile import Planner, coalesce
+from swarmpy.plan.releases.admission import admit
 from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
@@ -273,7 +273,7 @@ class Writer:
             draft.outcomes.append((pending, Result(id=earlier.result_id)))
             return True
         try:
-            changes, result = admit(now, draft.state, command, voters)
+            changes, result = admit(now, draft.state, command, voters, pending.caller)
             nbytes = sum(map(_encoded_size, changes))
             if draft.total_bytes and draft.total_bytes + nbytes > MAX_ENTRY_BYTES:
                 return False

@@ -20,6 +20,7 @@ from swarmpy.model.objects import (
     InternalCA,
     NodeDescription,
     RebalanceStatus,
+    Release,
     RootRotation,
     Task,
     TaskStatus,
@@ -450,6 +451,22 @@ CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
 ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | CertificateCommand
 
+
+class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
+    """Have the leader carry out the steps of `release`. The caller generates its ID, and the leader its
+    number and author. It is refused if the stack's latest release no longer has the number `follows`.
+    """
+
+    release: Release
+    follows: int | None = None
+
+
+class AdvanceRelease(Command, frozen=True, kw_only=True, tag="advance-release"):
+    """Apply a release's next steps, or record how it ended. Changes nothing if neither is due."""
+
+    id: str
+
+
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
@@ -493,6 +510,8 @@ AnyCommand = (
     | VolumeCommand
     | ImageCommand
     | CertificateCommand
+    | StartRelease
+    | AdvanceRelease
 )
 
 

@@ -19,6 +19,8 @@ from swarmpy.model.objects import (
     Network,
     Node,
     Object,
+    Release,
+    ReleaseSpec,
     Secret,
     Service,
     StandaloneContainer,
@@ -182,9 +184,30 @@ CERTIFICATE: Kind[Certificate] = Kind(
     indexes={"host": lambda item: (item.host,)},
     redacted=("key", "order_key"),
 )
+RELEASE: Kind[Release] = Kind(
+    "release",
+    Release,
+    lambda item: f"{item.stack}/{item.number}",
+    indexes={
+        "stack": lambda item: (item.stack,),
+        "running": lambda item: ("",) if item.state == "running" else (),
+    },
+    redacted=("steps",),
+)
+RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
+    "release-spec",
+    ReleaseSpec,
+    lambda item: item.name,
+    indexes={"file": lambda item: item.files},
+    redacted=("auth",),
+    plural="release_specs",
+)
 
 REGISTRY: dict[str, Kind[Any]] = {
     kind.name: kind
-    for kind in (NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE, CERTIFICATE)
+    for kind in (
+        *(NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE),
+        *(CERTIFICATE, RELEASE, RELEASE_SPEC),
+    )
 }
 """By name, in the order in which snapshots store them."""

@@ -812,6 +812,61 @@ class Certificate(Object, frozen=True, kw_only=True, tag="certificate"):
         return f"Certificate(host={self.host!r}, issuer={self.issuer!r})"
 
 
+class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
+    """The spec of a service or network as releases keep it. `id` is its hash, so releases share it."""
+
+    stack: str
+    kind: Literal["service", "network"]
+    name: str
+    data: bytes
+    """The spec, compressed; see plan/releases/specs.py."""
+    auth: str = ""
+    image: str = ""
+    pushed_image: str = ""
+    """The ID of the `Image`, if the image was pushed to the cluster."""
+    files: tuple[str, ...] = ()
+    """The IDs of its secrets and configs."""
+    container: str = ""
+    """A hash of the container's settings."""
+
+
+ReleaseState = Literal["running", "succeeded", "failed", "superseded"]
+
+
+class Release(Object, frozen=True, kw_only=True, tag="release"):
+    """A numbered change to a stack. `source` is deploy, rollback, api (any other request), or existing (the
+    stack as it was before its first recorded change).
+    """
+
+    stack: str
+    number: int = 0
+    source: str = ""
+    author: str = ""
+    process: str = ""
+    """The node and process that sent the requests of an api release."""
+    message: str = ""
+    commit: str = ""
+    dirty: bool = False
+    atomic: bool = False
+    restores: int = 0
+    """The number of the release that a rollback returns to."""
+    specs: tuple[str, ...] = ()
+    """The `ReleaseSpec` IDs of the whole stack. Empty while steps remain, and if the stack is too large."""
+    changed: tuple[str, ...] = ()
+    """The names of the services that it created, updated or removed."""
+    steps: bytes = b""
+    """The steps that remain, compressed; see plan/releases/steps.py."""
+    applied: int = 0
+    """The number of steps that are done."""
+    applied_at: int = 0
+    """When the last of them was done (cluster time, ns)."""
+    state: ReleaseState = "running"
+    reason: str = ""
+    failed: tuple[str, ...] = ()
+    """The names of the services that made it fail."""
+    ended_at: int = 0
+
+
 AnyObject = (
     Cluster
     | Node
@@ -824,6 +879,8 @@ AnyObject = (
     | Volume
     | Image
     | Certificate
+    | Release
+    | ReleaseSpec
 )
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 

@@ -23,6 +23,7 @@ from swarmpy.model.objects import (
     Image,
     Network,
     Node,
+    Release,
     Service,
     StoredFile,
     Task,
@@ -60,6 +61,8 @@ ROUTINE_COMMANDS = (
     c.ReportSurvey,
     c.AutoscaleService,
     c.RecordCertificate,
+    c.StartRelease,
+    c.AdvanceRelease,
 )
 """Commands that nodes and the leader's loops send, or that are steps of an operation with a line of its own.
 Any other command that changes something gets at least the line `cluster state changed`.
@@ -178,6 +181,9 @@ def _describe_change(
             return _certificate(old, new)
         case Image():
             return [_image(old, new)]
+        case Release() if new and new.state == "failed" and (old is None or old.state != "failed"):
+            fields = {"stack": new.stack, "release": new.number, "services": ",".join(new.failed)}
+            return [AuditEntry("release failed", fields, warning=True)]
         case Network() | StoredFile():
             return _named_object(state, old, new)
     return []

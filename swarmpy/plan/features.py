@@ -66,6 +66,7 @@ VOLUME_MOVES = Feature("volume moves by the leader", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
 ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
+RELEASES = Feature("stack releases", 2)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -108,6 +109,7 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
 _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.AutoscaleService: AUTOSCALE,
     commands.RunJob: JOBS,
+    commands.StartRelease: RELEASES,
     commands.RestartService: RESTARTS,
     commands.RebalanceServices: REBALANCE,
     commands.UpdateAcme: CERTIFICATES,

@@ -25,7 +25,9 @@ from swarmpy.state.snapshot import ClusterState
 
 @dataclass(frozen=True, slots=True, order=True)
 class Use:
-    """Why an image is needed: for a service's "spec", its "rollback", or a "task" that has not ended."""
+    """Why an image is needed: for a service's "spec", its "rollback", a "task" that has not ended, or a
+    "release" in its stack's history.
+    """
 
     service: str
     reason: str
@@ -97,6 +99,8 @@ def uses(state: ClusterState) -> dict[str, list[Use]]:
     for task in state.tasks.rows.values():
         if task.status.state not in TERMINAL:
             reasons.setdefault((pushed_id(task.view.container), task.service_name), "task")
+    for kept in state.release_specs.rows.values():
+        reasons.setdefault((kept.pushed_image, kept.name), "release")
     found: dict[str, list[Use]] = {}
     for (image_id, name), reason in sorted(reasons.items()):
         if image_id:

@@ -23,6 +23,8 @@ from swarmpy.model.objects import (
     Network,
     Node,
     Object,
+    Release,
+    ReleaseSpec,
     Secret,
     Service,
     StandaloneContainer,
@@ -62,6 +64,8 @@ class ClusterState:
     volumes: Table[Volume] = field(default_factory=Table)
     images: Table[Image] = field(default_factory=Table)
     certificates: Table[Certificate] = field(default_factory=Table)
+    releases: Table[Release] = field(default_factory=Table)
+    release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

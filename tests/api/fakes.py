@@ -30,9 +30,9 @@ from swarmpy.model.objects import (
 from swarmpy.model.streams.usage import Usage
 from swarmpy.pki import ca, tokens
 from swarmpy.plan.admission import network
-from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.releases.admission import admit
 from swarmpy.ports import (
     AttachRequest,
     Diagnosis,

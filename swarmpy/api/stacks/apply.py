@@ -1,8 +1,9 @@
-"""Carries out the steps of a stack's plan."""
+"""Has the steps of a stack's plan applied: by the leader as a release, or else one by one."""
 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from itertools import groupby
 
 from msgspec.structs import replace
@@ -10,9 +11,12 @@ from msgspec.structs import replace
 from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.networks import submit_network
 from swarmpy.api.stacks.nodes import create_directory
-from swarmpy.model.commands import AnyCommand, CreateNetwork, UpdateService
-from swarmpy.model.errors import ClusterError, InvalidArgument, OutOfSequence, Unavailable
+from swarmpy.model.commands import AnyCommand, CreateNetwork, ReviseFile, StartRelease, UpdateService
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import holds_resources
+from swarmpy.model.objects import Release
+from swarmpy.plan.releases import steps as stored
+from swarmpy.plan.releases.execution import check_idle
 from swarmpy.plan.stack import StackError, Step
 from swarmpy.plan.volumes.mounts import node_name
 
@@ -21,6 +25,55 @@ MAX_UPDATE_ATTEMPTS = 5
 """Attempts to update a service whose version keeps changing, as it does during a rollout."""
 STOP_MARGIN = 60.0
 """Seconds that a removed service's tasks may take to stop, beyond their grace period."""
+MAX_MESSAGE_LENGTH = 1000
+
+
+async def apply_as_release(
+    context: ApiContext, release: Release, steps: list[Step], applied: list[Step], follows: int | None = None
+) -> int | None:
+    """Hand the steps to the leader, wait until it has applied them, and return the release's number.
+
+    Directories, secrets and configs come first. They change nothing that the stack runs, and can be larger
+    than a Raft log entry. So can the other steps, which are then applied one by one. Raises StackError.
+    """
+    first = [step for step in steps if step.kind not in ("service", "network") and step.action != "remove"]
+    rest = [step for step in steps if step.command is not None and step not in first]
+    encoded = stored.encode(stored.from_plan(rest))
+    try:
+        if len(encoded) > stored.MAX_BYTES:
+            if release.atomic:
+                raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")
+            await apply(context, steps, applied)
+            return None
+        check_idle(await context.control().read_state(), release.stack)
+        removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
+        await apply(context, [_sparing(step, removed) for step in first], applied)
+        await context.submit(StartRelease(release=replace(release, steps=encoded), follows=follows))
+        release = await _wait_until_applied(context, release.id)
+    except ClusterError as error:
+        raise StackError("stack", release.stack, error) from None
+    applied += rest[: release.applied]
+    if release.applied < len(rest):
+        raise StackError("stack", release.stack, FailedPrecondition(release.reason))
+    return release.number
+
+
+def _sparing(step: Step, services: tuple[str, ...]) -> Step:
+    """Keep a new revision from restarting the services that the plan removes before it."""
+    if not isinstance(step.command, ReviseFile):
+        return step
+    return dataclasses.replace(step, command=replace(step.command, skip=step.command.skip + services))
+
+
+async def _wait_until_applied(context: ApiContext, release_id: str) -> Release:
+    control = context.control()
+    state = await control.read_state()
+    while (release := state.releases.get(release_id)) is not None and release.steps:
+        await control.wait_changed(state.version, timeout=STOP_MARGIN)
+        state = await control.read_state()
+    if release is None:
+        raise Unavailable("it was removed during the release")
+    return release
 
 
 async def apply(context: ApiContext, steps: list[Step], applied: list[Step]) -> None:

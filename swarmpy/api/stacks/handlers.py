@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from aiohttp import web
@@ -17,9 +17,10 @@ from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.api.stacks import nodes
-from swarmpy.api.stacks.apply import apply
+from swarmpy.api.stacks.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
+from swarmpy.model.objects import Release
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -28,7 +29,10 @@ from swarmpy.model.specs import (
     normalize_keys,
     service_view,
 )
+from swarmpy.plan import features
 from swarmpy.plan import stack as stacks
+from swarmpy.plan.releases import history
+from swarmpy.state.snapshot import ClusterState
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
 
@@ -45,6 +49,10 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     recreate: bool = False
     declared: frozenset[str] = frozenset()
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
+    atomic: bool = False
+    message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
+    commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
+    dirty: bool = False
 
 
 class StacksApi:
@@ -62,12 +70,16 @@ class StacksApi:
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         dry_run = body.strict_flag(request, "plan")
-        stack = _stack(request.match_info["name"], await body.read_large_object(request, MAX_BODY_BYTES))
+        params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
+        stack, number = _stack(request.match_info["name"], params), None
         control = self._context.control()
         survey = await nodes.survey(
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
         state = await control.read_state()
+        if params.atomic or params.message:
+            with plain_errors():
+                features.require(state, [features.RELEASES])
         applied: list[stacks.Step] = []
         try:
             steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
@@ -80,15 +92,35 @@ class StacksApi:
             else:
                 changes = sum(step.command is not None or step.kind == "directory" for step in steps)
                 await audit(request, "stack deploy started", stack=stack.name, changes=changes)
-                await shielded(apply(self._context, steps, applied))
+                number = await shielded(self._apply(state, stack.name, params, steps, applied))
         except stacks.StackError as error:
-            result = {"message": str(error), "kind": error.kind, "name": error.name}
-            return render.json_response(
-                {**result, "steps": list(map(render_step, applied))}, http_status(error.error)
-            )
-        listed = [render_step(step) for step in steps if step.action != "leave"]
-        leftovers = [render_step(step) for step in steps if step.action == "leave"]
-        return render.json_response({"steps": listed, "leftovers": leftovers})
+            return error_response(error, applied)
+        return steps_response(steps, release=number)
+
+    async def _apply(
+        self,
+        state: ClusterState,
+        name: str,
+        params: _DeployBody,
+        steps: list[stacks.Step],
+        applied: list[stacks.Step],
+    ) -> int | None:
+        """Apply the steps, and return the number of their release if they make one.
+
+        An upgraded cluster keeps no history until something else uses its feature level, or the request asks
+        for a release. A deployment that changes nothing is one only if the last did not succeed.
+        """
+        recorded = params.atomic or params.message or features.is_in_use(state, features.RELEASES)
+        last = history.latest(state, name)
+        unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
+        if not recorded or not (unproven or any(step.command for step in steps)):
+            await apply(self._context, steps, applied)
+            return None
+        release = Release(
+            id=self._context.new_id(), stack=name, source="deploy", message=params.message,
+            commit=params.commit, dirty=params.dirty, atomic=params.atomic,
+        )  # fmt: skip
+        return await apply_as_release(self._context, release, steps, applied)
 
     async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
         if not isinstance(step.command, CreateService | UpdateService):
@@ -97,8 +129,7 @@ class StacksApi:
         return replace(step, warnings=(*step.warnings, *missing))
 
 
-def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
-    params = body.convert(_DeployBody, raw)
+def _stack(name: str, params: _DeployBody) -> stacks.Stack:
     networks = tuple(compact_json(normalize_keys(NetworkSpec, item)) for item in params.networks)
     services = tuple(compact_json(normalize_keys(ServiceSpec, service)) for service in params.services)
     with plain_errors():
@@ -121,6 +152,21 @@ def _stack(name: str, raw: dict[str, Any]) -> stacks.Stack:
         recreate=params.recreate,
         declared=params.declared,
         binds=params.binds,
+    )
+
+
+def steps_response(steps: list[stacks.Step], **fields: Any) -> web.Response:
+    """Return the reply to a deployment or rollback."""
+    listed = [render_step(step) for step in steps if step.action != "leave"]
+    leftovers = [render_step(step) for step in steps if step.action == "leave"]
+    return render.json_response({"steps": listed, "leftovers": leftovers, **fields})
+
+
+def error_response(error: stacks.StackError, applied: list[stacks.Step]) -> web.Response:
+    """Return an error that identifies the failing object, with the steps that were applied."""
+    result = {"message": str(error), "kind": error.kind, "name": error.name}
+    return render.json_response(
+        {**result, "steps": list(map(render_step, applied))}, http_status(error.error)
     )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.model import commands as c
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan import features
 from swarmpy.plan.admission import (
     adoption,
@@ -63,6 +64,8 @@ def _admit(
             | c.RemoveService()
         ):
             return _admit_service(now, state, command)
+        case c.StartRelease() | c.AdvanceRelease():  # see plan/releases/admission.py
+            raise InvalidArgument("a release cannot be a step of another release")
         case c.RebalanceServices():
             return rebalance(now, state, command)
         case c.CreateNetwork() | c.RemoveNetwork() | c.AttachContainer() | c.DetachContainer():

@@ -16,6 +16,7 @@ from swarmpy.plan import features
 from swarmpy.plan.admission import network
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
@@ -118,6 +119,8 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
     )
     if features.require(state, features.used_by_affinity(updated.view.labels)):
         updated = replace(updated, feature_level=features.AUTO_AFFINITY.level)
+    if history.check_limit(updated.view.labels) and features.require(state, [features.RELEASES]):
+        updated = replace(updated, feature_level=features.RELEASES.level)
     updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
         updated = ca_rotation.start(state, updated, command.root_rotation)

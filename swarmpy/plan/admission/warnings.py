@@ -12,6 +12,7 @@ from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.state.snapshot import ClusterState
@@ -67,6 +68,7 @@ CHECKS: tuple[Check, ...] = (
     _lost_image_volumes,
     dependency_warnings,
     _route_warnings,
+    release_warnings,
     host_conflicts.service_warnings,
 )
 

@@ -1,6 +1,6 @@
 """Garbage collection of old secret and config revisions and of removed networks.
 
-Each is deleted once no task, service spec or previous spec references it.
+Each is deleted once no task, service spec, previous spec or release references it.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from swarmpy.model.kinds import CONFIG, NAME_INDEX, SECRET, Reference, template_references
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.specs import service_view, template_view
+from swarmpy.plan.releases import history
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Delete
 from swarmpy.state.snapshot import ClusterState
@@ -28,7 +29,7 @@ def plan(_now: int, state: ClusterState) -> Plan:
 
 
 def _unused_revisions(state: ClusterState) -> set[Reference]:
-    unused = set(_superseded(state))
+    unused = {item for item in _superseded(state) if not history.keeps_file(state, item[1])}
     for service in state.services.rows.values():
         if not unused:
             return unused

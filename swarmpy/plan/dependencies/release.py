@@ -25,7 +25,7 @@ def plan(now: int, state: ClusterState) -> Plan:
         if any(conditions.unmet(state, service)):
             continue
         try:
-            changes.append(Put(_released(now, state, service), "its dependencies met their conditions"))
+            changes.append(Put(without_hold(now, state, service), "its dependencies met their conditions"))
         except ClusterError:
             continue  # `hold_status` reports it
         state = state.with_changes(changes[-1:], at=now)  # the next release must not take the same port
@@ -54,13 +54,13 @@ def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     if found := conditions.waits(now, state, service):
         return found
     try:
-        _released(now, state, service)
+        without_hold(now, state, service)
     except ClusterError as error:
         return [Wait("blocked", f"it can no longer be applied: {error.message}")]
     return [Wait("waiting", "about to be released")]
 
 
-def _released(now: int, state: ClusterState, service: Service) -> Service:
+def without_hold(now: int, state: ClusterState, service: Service) -> Service:
     """Return the service without its hold. A held update is admitted again, because another service may
     have taken its port. Raises ClusterError.
     """

@@ -7,6 +7,7 @@ from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
 from swarmpy.plan.admission import certificates
+from swarmpy.plan.releases import history
 from swarmpy.plan.stack.diff import differences
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import NAMESPACE_LABEL, File, FileKind, Step, owned
@@ -60,6 +61,10 @@ def prune(draft: Draft, original: ClusterState) -> None:
             if obstacle := _obstacle(draft, original, kind, item.name):
                 message = f"is no longer in the file{obstacle}"
                 draft.add(Step(kind, item.name, "leave", item.id, remaining=(message,)))
+                continue
+            if number := history.last_using(draft.state, kind, item.name):
+                note = f"it is no longer in the file, but stays for a rollback to release {number}"
+                draft.add(Step(kind, item.name, "keep", item.id, notes=(note,)))
                 continue
             earlier = [one.name for one in draft.state.services if _used_before(one, kind, item.name)]
             draft.admit(kind, item.name, "remove", c.RemoveFile(kind=kind, id=item.id))

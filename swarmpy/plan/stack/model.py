@@ -54,6 +54,8 @@ class Stack:
     """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
     binds: Mapping[str, Bind] = field(default_factory=dict)
     """By source."""
+    exact_files: bool = False
+    """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +105,8 @@ class Step:
     """How the object differs from the file after the deployment, and what to do about it."""
     awaits_tasks: bool = False
     """Whether the removed service's tasks must have stopped before a later stage is submitted."""
+    ignores_dependencies: bool = False
+    """Whether the service's tasks start without waiting for its dependencies."""
 
 
 class StackError(Exception):

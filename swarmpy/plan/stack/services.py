@@ -86,7 +86,8 @@ def _release_ports(draft: Draft, desired: ServiceSpec, waiting: list[ServiceSpec
 
 def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | None) -> None:
     name, spec = service_view(text).name, parse_spec(text)
-    _resolve_files(draft, name, spec)
+    if not draft.stack.exact_files:
+        _resolve_files(draft, name, spec)
     _check_references(draft, service_view(compact_json(spec)))
     if (old := draft.find_owned(SERVICE, name)) is not None:
         _update(draft, old.requested, spec, auth, placement)

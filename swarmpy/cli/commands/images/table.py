@@ -38,7 +38,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "prune",
-            "Remove the pushed images that no task, service or rollback needs, on all nodes",
+            "Remove the pushed images that no task, service or release needs, on all nodes",
             "swarmpy.cli.commands.images.handlers:prune",
             flags=(Flag("dry-run", BOOL, "Show what would be removed, without removing it"),),
         ),

@@ -17,7 +17,7 @@ from swarmpy.cli.commands.service.port_conflicts import (
 )
 from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
-from swarmpy.cli.commands.stack import binds, built_images, external, report
+from swarmpy.cli.commands.stack import binds, built_images, external, git, releases, report
 from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.report import Step
 from swarmpy.cli.format.human import escape_control
@@ -72,6 +72,8 @@ def deploy(parsed: ParsedArgs) -> int:
         warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
+    if parsed.get_bool("atomic") or parsed.get_str("message"):
+        releases.read_history(client, name)  # an older daemon would ignore both
     external.check_networks(client, project, name)
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
@@ -83,8 +85,8 @@ def deploy(parsed: ParsedArgs) -> int:
         _push(client, name, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
     if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
-        _announce_downtime(_send_deploy(client, name, stack, request, plan=True))
-    steps = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
+        _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
+    steps, release = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
     steps += _unreported_orphans(deployed, steps)
     report.print_warnings(stack, steps)
     _warn_of_paused_updates(existing, steps)
@@ -93,7 +95,9 @@ def deploy(parsed: ParsedArgs) -> int:
         return 0
     report.print_steps(steps)
     report.print_outcome(name, steps)
-    if not parsed.get_bool("detach"):
+    if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
+        releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
+    elif not parsed.get_bool("detach"):
         services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
         unchanged = {step["id"] for step in services if step["action"] == "keep"}
         ids = [step["id"] for step in services]
@@ -188,13 +192,16 @@ def _request(
             if kind != "network" or is_external(definition)
         ],
         "Binds": binds.describe(project),
+        "Atomic": parsed.get_bool("atomic"),
+        "Message": parsed.get_str("message"),
+        **git.describe(project.directory),
     }
 
 
 def _send_deploy(
     client: Client, name: str, stack: compose.Stack, request: dict[str, Any], *, plan: bool
-) -> list[Step]:
-    """Return the steps, followed by the objects that the file no longer has."""
+) -> tuple[list[Step], int | None]:
+    """Return the steps, followed by the objects that the file no longer has, and the release's number."""
     try:
         query = {"plan": "true"} if plan else None
         reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query=query)
@@ -219,7 +226,7 @@ def _send_deploy(
             raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")
         if request["Binds"] or request["PruneFiles"]:
             warn("Warning: a daemon before 0.3.0 checks no bind sources, and prunes only services")
-    return [*reply["steps"], *reply.get("leftovers", ())]
+    return [*reply["steps"], *reply.get("leftovers", ())], reply.get("release")
 
 
 def _container_spec(spec: Spec) -> Spec:

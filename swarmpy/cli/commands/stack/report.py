@@ -18,13 +18,13 @@ _ACTION_SYMBOLS = {"create": "+", "update": "~", "remove": "-"}
 Step = dict[str, Any]
 
 
-def location_prefix(stack: compose.Stack, item: Step) -> str:
+def location_prefix(stack: compose.Stack | None, item: Step) -> str:
     """Return `FILE:LINE: ` for the object of a step or an error, or ""."""
-    location = stack.locations.get(f"{item['kind']}/{item['name']}")
+    location = stack.locations.get(f"{item['kind']}/{item['name']}") if stack else None
     return f"{location}: " if location else ""
 
 
-def print_warnings(stack: compose.Stack, steps: list[Step]) -> None:
+def print_warnings(stack: compose.Stack | None, steps: list[Step]) -> None:
     """Print the steps' warnings, which include the differences that remain."""
     for step in steps:
         for warning in step["warnings"]:
@@ -52,9 +52,18 @@ def print_outcome(name: str, steps: list[Step]) -> None:
 
 def print_plan(steps: list[Step]) -> None:
     """Print what would be done, with old and new values."""
+    print_differences(steps)
+    _print_notes_of_unchanged(steps)
+    actions = [action for action, *_ in {(step["action"], step["name"], step["id"]) for step in steps}]
+    counts = ", ".join(f"{actions.count(action)} to {action}" for action in _ACTION_SYMBOLS)
+    echo(f"Plan: {counts}, {actions.count('keep')} unchanged. Nothing was changed.")
+
+
+def print_differences(steps: list[Step]) -> None:
+    """Print the objects that change, with old and new values."""
     for step in filter(_is_change, steps):
         restarts = ""
-        if (step["kind"], step["action"]) == ("service", "update"):
+        if (step["kind"], step["action"]) == ("service", "update") and "restarts" in step:
             count = step["restarts"]
             restarts = f" (restarts {count or 'no'} {'task' if count == 1 else 'tasks'})"
         echo(escape_control(f"{_ACTION_SYMBOLS[step['action']]} {_subject(step)}{restarts}"))
@@ -62,10 +71,6 @@ def print_plan(steps: list[Step]) -> None:
             f"{item['path']}: {_value(item['old'])} -> {_value(item['new'])}" for item in _changes(step)
         )
         _print_details(step.get("notes", ()))
-    _print_notes_of_unchanged(steps)
-    actions = [action for action, *_ in {(step["action"], step["name"], step["id"]) for step in steps}]
-    counts = ", ".join(f"{actions.count(action)} to {action}" for action in _ACTION_SYMBOLS)
-    echo(f"Plan: {counts}, {actions.count('keep')} unchanged. Nothing was changed.")
 
 
 def _print_notes_of_unchanged(steps: list[Step]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, LIST, STRINGS, choice
+from swarmpy.cli.parser.values import BOOL, LIST, STRING, STRINGS, UINT, choice
 
 _FILE_FLAGS = (
     Flag(
@@ -17,8 +17,19 @@ _FILE_FLAGS = (
     Flag("env-file", LIST, "Read variables for interpolation from this file instead of .env"),
     Flag("profile", LIST, "Enable the services of a profile"),
 )
+_MESSAGE = Flag("message", STRING, "Describe the release in the stack's history", short="m")
+_ROLLBACK_FLAGS = (
+    Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
+    _MESSAGE,
+    Flag("plan", BOOL, "Show what would change and restart, without applying it"),
+    Flag("quiet", BOOL, "Suppress progress output", short="q"),
+    Flag("run-jobs", BOOL, "Also restore the jobs that have changed, which runs them again"),
+    Flag("to", UINT, "Number of the release (default: the last successful one before the current one)"),
+)
 _DEPLOY_FLAGS = (
     *_FILE_FLAGS,
+    Flag("atomic", BOOL, "Return the whole stack to its last successful release if any service fails"),
+    _MESSAGE,
     Flag(
         "build", BOOL, "Build the images of the `build` sections on the manager, and push them to the cluster"
     ),
@@ -59,6 +70,23 @@ GROUP = CommandGroup(
             completes="stack",
         ),
         Command(
+            "diff",
+            "Show what a release changed, or how two releases differ",
+            "swarmpy.cli.commands.stack.releases:diff",
+            args="STACK [RELEASE [RELEASE]]",
+            count=(1, 3),
+            completes="stack",
+        ),
+        Command(
+            "history",
+            "List the releases of a stack",
+            "swarmpy.cli.commands.stack.releases:history",
+            args="STACK",
+            count=(1, 1),
+            flags=(FORMAT, Flag("no-trunc", BOOL, "Do not truncate output")),
+            completes="stack",
+        ),
+        Command(
             "logs",
             "Fetch the merged logs of a stack's services",
             "swarmpy.cli.commands.stack.logs:logs",
@@ -87,6 +115,15 @@ GROUP = CommandGroup(
             args="STACK [STACK...]",
             count=(1, -1),
             flags=(_DETACH,),
+            completes="stack",
+        ),
+        Command(
+            "rollback",
+            "Return a stack to an earlier release",
+            "swarmpy.cli.commands.stack.releases:rollback",
+            args="STACK",
+            count=(1, 1),
+            flags=_ROLLBACK_FLAGS,
             completes="stack",
         ),
         Command(

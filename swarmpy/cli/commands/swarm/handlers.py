@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from swarmpy.cli.commands.service.routes import apply_route_settings
-from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity
+from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
 from swarmpy.cli.commands.swarm import acme
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
@@ -14,6 +14,7 @@ from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import Client, is_remote
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host.versions import kernel_problem
+from swarmpy.model.labels import releases
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
@@ -227,6 +228,8 @@ def update(parsed: ParsedArgs) -> int:
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
     apply_route_settings(spec, parsed)
+    if parsed.has("release-history-limit"):
+        ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])
     client.call("POST", "/swarm/update", spec, query=update_query(cluster))
     echo("Swarm updated.")
     if parsed.get_bool("autolock") and not locked:

@@ -178,6 +178,11 @@ GROUP = CommandGroup(
                     "Add a default address pool in CIDR format (swarmpy extension)",
                 ),
                 Flag(
+                    "release-history-limit",
+                    UINT,
+                    "Number of releases to keep of each stack (swarmpy extension)",
+                ),
+                Flag(
                     "volume-affinity",
                     choice("auto", "preferred", "required", "none"),
                     'Default volume affinity ("auto", "preferred", "required", "none"; swarmpy extension)',

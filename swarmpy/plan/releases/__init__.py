@@ -1,0 +1,1 @@
+"""Stack releases: the numbered history of a stack, carrying a release out, its outcome, and rollbacks."""

@@ -1,0 +1,300 @@
+"""Releases: what is recorded, how one ends, what it keeps alive, and going back."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import autoscale, dependencies
+from swarmpy.model.labels import releases as limit
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Image, Release
+from swarmpy.plan import images, stack
+from swarmpy.plan.releases import execution, history, rollback, steps
+from swarmpy.plan.releases.admission import admit
+from swarmpy.state import serialization
+from swarmpy.state.changes import Put
+from tests.plan.stack.harness import StackHarness, file, network, node, service
+
+ALICE = Caller(node="node-m1", uid=0, user="root", login="alice", pid=7)
+JOB = {"ReplicatedJob": {}}
+
+
+def app(version, name="web", container=None, **fields):
+    return service(name, 2, container={"Image": f"app:{version}"} | (container or {}), **fields)
+
+
+class Releases(StackHarness):
+    """Tasks whose image ends in "crash" fail as soon as they run."""
+
+    def __init__(self, *nodes, level=2):
+        super().__init__(*nodes)
+        self.put(Put(replace(self.state.cluster, feature_level=level)))
+
+    def submit(self, command, caller=None):
+        changes, result = admit(self.now, self.state, command, {}, caller)
+        self.put(*changes)
+        self.plan()
+        return result
+
+    def settle(self, rounds=30):
+        for _ in range(rounds):
+            self.run_agents()
+            for task in self.state.tasks:
+                if task.status.state == TaskState.RUNNING and task.view.container.image.endswith("crash"):
+                    self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+            for release in history.running(self.state):
+                self.submit(c.AdvanceRelease(id=release.id))
+            self.advance(3)
+
+    def start(self, planned, **fields):
+        files = [step for step in planned if isinstance(step.command, c.CreateFile | c.ReviseFile)]
+        for step in files:
+            self.submit(step.command)
+        encoded = steps.encode(steps.from_plan(step for step in planned if step not in files))
+        release = Release(id=f"r{self.state.version}", stack="s", steps=encoded, **fields)
+        self.submit(c.StartRelease(release=release), ALICE)
+
+    def deploy(self, *services, atomic=False, **fields):
+        planned = self.steps(stack.Stack("s", services=services, **fields))
+        self.start(planned, source="deploy", atomic=atomic)
+        self.settle()
+        return planned
+
+    def roll_back(self, to=None, **options):
+        target = rollback.choose_target(self.state, self.releases[-1], to)
+        planned = rollback.plan(self.now, self.state, target, f"s{self.state.version}", **options)
+        self.start(planned, source="rollback", restores=target.number)
+        self.settle()
+        return planned
+
+    def change(self, spec, caller=ALICE, **fields):
+        old = self.state.service_named(json.loads(spec[0])["Name"])
+        command = c.UpdateService(service=old.id, version=old.version, spec=spec[0], **fields)
+        return self.submit(command, caller)
+
+    def set_limit(self, value):
+        spec = json.dumps({"Labels": {limit.LABEL: value}})
+        self.submit(c.UpdateCluster(version=self.state.cluster.version, spec=spec))
+
+    def images(self, name="web"):
+        return {task.view.container.image for task in self.running(self.state.service_named(name).id)}
+
+    @property
+    def releases(self):
+        return history.releases_of(self.state, "s")
+
+    @property
+    def states(self):
+        return [release.state for release in self.releases]
+
+
+@pytest.fixture
+def h():
+    return Releases()
+
+
+@pytest.mark.parametrize("action", ["pause", "rollback", "continue"])
+def test_rollback_skips_the_release_that_crashed(h, action):
+    for version in (2, "3-crash", 4):
+        h.deploy(app(version, UpdateConfig={"FailureAction": action, "Parallelism": 1}))
+    assert h.states == ["succeeded", "failed", "succeeded"]
+    assert h.releases[1].failed == ("web",)
+    h.roll_back()
+    assert h.images() == {"app:2"}
+    last = h.releases[-1]
+    assert (last.number, last.state, last.restores, last.author) == (4, "succeeded", 1, "alice@m1")
+    assert last.specs == h.releases[0].specs
+    assert serialization.load(serialization.save(h.state)).releases == h.state.releases
+
+
+def test_atomic_release_returns_every_service(h):
+    h.deploy(app(1), app(1, "worker"), app(1, "old"))
+    h.deploy(app("2-crash"), app(2, "worker"), app(2, "new"), atomic=True, prune=True)
+    assert h.states == ["succeeded", "failed", "succeeded"]
+    assert {one.name: h.images(one.name) for one in h.state.services} == {
+        name: {"app:1"} for name in ("web", "worker", "old")
+    }
+
+
+def test_atomic_first_release_says_that_nothing_was_rolled_back(h):
+    h.deploy(app("crash"), atomic=True)
+    assert h.states == ["failed"]
+    assert "it was not rolled back: no release" in h.releases[0].reason
+
+
+def test_change_to_a_broken_stack_does_not_succeed_and_a_recovered_one_does(h):
+    h.deploy(app("crash"), app(1, "worker"))
+    h.change(app(2, "worker"))
+    h.settle()
+    assert h.states == ["failed", "failed"]
+    h.deploy(app(1, constraints=["node.labels.ssd==1"]), app(1, "worker"))
+    assert h.states[-1] == "failed"
+    h.set_node("w1", labels={"ssd": "1"})
+    h.settle()
+    h.deploy(app(2), app(1, "worker"))
+    assert h.states[2:] == ["succeeded", "succeeded"]
+
+
+def test_warnings_for_specs_that_failed(h):
+    h.deploy(app(2))
+    h.deploy(app("3-crash", UpdateConfig={"FailureAction": "rollback"}))
+    for again in (app("3-crash"), app("3-crash", container={"Env": ["A=1"]})):
+        (step,) = h.steps(stack.Stack("s", services=(again,)))
+        assert "that failed in release 2" in step.warnings[0]
+    assert h.deploy(app("3-crash"))[0].warnings
+    assert not h.deploy(app(4))[0].warnings
+    (warning,) = h.change(app(4), rollback="previous").warnings
+    assert "never ran successfully: 'swarmpy stack rollback s --to 1'" in warning
+
+
+def test_requests_of_one_process_form_one_release(h):
+    h.deploy(app(1), app(1, "worker"))
+    h.change(app(2))
+    h.change(app(2, "worker"))
+    h.change(app(2, "worker"))  # no change
+    assert [(one.source, one.changed) for one in h.releases[1:]] == [("api", ("web", "worker"))]
+    h.change(app(3))
+    h.change(app(3, "worker"), replace(ALICE, pid=8))
+    h.settle()
+    assert h.states == ["succeeded", "superseded", "superseded", "succeeded"]
+    used = {key for release in h.releases for key in release.specs}
+    assert h.state.release_specs.rows.keys() == used
+    assert len(used) == 6
+
+
+def test_autoscaling_and_restarts_are_no_releases(h):
+    limits = {"ContainerSpec": {"Image": "app:1"}, "Resources": {"Reservations": {"NanoCPUs": 10**7}}}
+    labels = {autoscale.LABEL: "min=1,max=5,cpu=50%"}
+    h.deploy(service("web", 2, labels=labels, TaskTemplate=limits))
+    web = h.state.service_named("web")
+    h.submit(c.AutoscaleService(service=web.id, version=web.version, replicas=4, state="active"))
+    h.submit(c.RestartService(service=web.id))
+    h.settle()
+    assert h.states == ["succeeded"]
+    assert [step.action for step in rollback.plan(h.now, h.state, h.releases[0], "seed")] == ["keep"]
+
+
+def test_limit_keeps_the_last_success_and_removal_ends_the_history(h):
+    h.set_limit("2")
+    h.deploy(app(1))
+    for number in range(4):
+        h.deploy(app(f"{number}-crash"))
+    assert [release.number for release in h.releases] == [1, 4, 5]
+    assert len(h.state.release_specs) == 3
+    h.submit(c.RemoveService(service=h.state.service_named("web").id))
+    assert len(h.state.releases) == len(h.state.release_specs) == 0
+    for value in ("0", "101", "ten", ""):
+        with pytest.raises(InvalidArgument, match="use a number from 1 to 100"):
+            h.set_limit(value)
+
+
+def test_images_and_secrets_survive_pruning_until_their_release_expires(h):
+    h.set_limit("4")
+    h.submit(c.RecordImage(image=Image(id="a" * 64, os="linux", architecture="amd64"), name="app:1"))
+    secret = {"Secrets": [{"SecretName": "key", "File": {"Name": "key", "UID": "0", "GID": "0"}}]}
+    for version in (1, 2, 3):
+        h.deploy(app(version, container=secret), files=(file("secret", "key", b"v%d" % version),))
+    assert "stays for a rollback to release 3" in h.deploy(app(4), prune_files=True)[-1].notes[0]
+    assert not images.unused(h.state)
+    h.roll_back(1)
+    (reference,) = h.state.service_named("web").view.task_template.container.files
+    assert h.state.secrets[reference.id].data == b"v1"
+    assert h.images() == {f"app:1@sha256:{'a' * 64}"}
+    for version in range(5, 9):
+        h.deploy(app(version))
+    assert [item.data for item in h.state.secrets] == [b"v3"]
+    assert len(images.unused(h.state)) == 1
+
+
+def test_rollback_without_its_secret_changes_nothing(h):
+    secret = {"Secrets": [{"SecretName": "key", "File": {"Name": "key", "UID": "0", "GID": "0"}}]}
+    h.deploy(app(1, container=secret), files=(file("secret", "key"),))
+    h.deploy(app(2))
+    h.submit(c.RemoveFile(kind="secret", id=next(iter(h.state.secrets)).id))
+    with pytest.raises(stack.StackError, match="its secret key was removed"):
+        h.roll_back()
+
+
+def test_rollback_neither_runs_nor_awaits_a_migration_unless_asked(h):
+    def deploy(version, job):
+        template = {"ContainerSpec": {"Image": f"job:{job}"}, "RestartPolicy": {"Condition": "none"}}
+        waits = {dependencies.LABEL: "migrate:completed"}
+        h.start(
+            h.steps(
+                stack.Stack(
+                    "s",
+                    services=(
+                        service("migrate", Mode=JOB, TaskTemplate=template),
+                        app(version, labels=waits),
+                    ),
+                )
+            )
+        )
+        h.run_agents()
+        for task in h.running(h.state.service_named("migrate").id) if job != "crash" else ():
+            h.report(task, TaskState.COMPLETE)
+        h.settle()
+
+    for version, job in ((1, 1), (2, 2), (3, "crash")):
+        deploy(version, job)
+    assert h.states == ["succeeded", "succeeded", "failed"]
+    migrate = h.state.service_named("migrate")
+    h.roll_back(1)
+    assert (h.images(), h.states[-1]) == ({"app:1"}, "succeeded")
+    assert h.state.service_named("migrate") == migrate
+    h.roll_back(1, run_jobs=True)
+    assert h.images("migrate") == {"job:1"}
+
+
+def test_rollback_keeps_anonymous_volumes_and_restores_networks(h):
+    h.deploy(app(1, networks=["back"]), networks=(network("back"),))
+    h.deploy(app(2), app(2, "db", mounts=[{"Type": "volume", "Target": "/data"}]))
+    h.submit(c.RemoveNetwork(network=h.state.network_named("back").id))
+    actions = {step.name: step.action for step in h.roll_back()}
+    assert actions == {"db": "leave", "back": "create", "web": "update"}
+    assert (h.images(), h.images("db"), h.states[-1]) == ({"app:1"}, {"app:2"}, "succeeded")
+
+
+def test_recreation_continues_from_the_stored_state(h):
+    h.deploy(app(1, networks=["back"]), networks=(network("back"),))
+    changed = (network("back", Internal=True),)
+    h.start(h.steps(stack.Stack("s", changed, services=(app(2, networks=["back"]),), recreate=True)))
+    assert h.releases[-1].steps
+    assert not h.state.services
+    with pytest.raises(FailedPrecondition, match="release 2 of stack s is still being applied"):
+        h.start([])
+    h.state = serialization.load(serialization.save(h.state))
+    h.settle()
+    assert (h.images(), h.states) == ({"app:2"}, ["succeeded", "succeeded"])
+    assert h.state.network_named("back").view.internal
+
+
+def test_rejected_later_step_fails_the_release(h, monkeypatch):
+    monkeypatch.setattr(execution, "MAX_STEPS", 1)
+    h.deploy(app(1))
+    h.start(h.steps(stack.Stack("s", services=(app(2), app(2, "new")))), atomic=True)
+    h.submit(c.CreateService(id="other", spec=app(1, "new", Labels={})[0]))
+    h.settle()
+    assert h.states == ["succeeded", "failed", "succeeded"]
+    assert h.releases[1].reason.startswith("service new: name conflicts")
+    assert h.images() == {"app:1"}
+
+
+def test_upgraded_cluster_records_nothing_until_asked():
+    h = Releases(level=1)
+    h.submit(c.CreateService(id="web", spec=app(1)[0]))
+    h.change(app(2))
+    h.settle()
+    assert (h.releases, h.state.cluster.feature_level) == ([], 1)
+    h.set_limit("10")
+    h.change(app(3))
+    assert [(one.source, one.state) for one in h.releases] == [("existing", "succeeded"), ("api", "running")]
+
+    mixed = Releases(node("m1"), node("m2", level=1), level=1)
+    for attempt in (lambda: mixed.set_limit("10"), lambda: mixed.deploy(app(1))):
+        with pytest.raises(FailedPrecondition, match=r"releases need swarmpy 0\.3\.0 .* demote m2"):
+            attempt()
