@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from swarmpy.client.autoscale import refuse_manual_count
 from swarmpy.client.errors import CommandError
-from swarmpy.web import specs
+from swarmpy.web import releases, specs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
@@ -56,7 +56,7 @@ async def service_stats(upstream: Upstream, service_id: str) -> Json:
     return stats
 
 
-async def volumes(upstream: Upstream, _id: str) -> Json:
+async def volumes(upstream: Upstream) -> Json:
     """Return the volumes of all nodes."""
     listed = await upstream.get("/swarmpy/v1/volumes")
     rows = [{field: volume.get(field) for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
@@ -125,18 +125,23 @@ def _set_availability(availability: str) -> Action:
     return action
 
 
-Query = Callable[[Upstream, str], Awaitable[Json]]
+Query = Callable[..., Awaitable[Json]]
+"""Takes the upstream and the variable parts of its path."""
 Action = Callable[[Upstream, str, Json], Awaitable[Json]]
 
 QUERIES: dict[str, Query] = {
     "services/{id}": service_details,
     "services/{id}/stats": service_stats,
+    "stacks/{stack}/releases": releases.history,
+    "stacks/{stack}/releases/{number}/changes": releases.changes,
+    "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
     "volumes": volumes,
 }
 ACTIONS: dict[str, Action] = {
     "services/{id}/scale": scale,
     "services/{id}/restart": restart,
     "services/{id}/rollback": roll_back,
+    "stacks/{stack}/rollback": releases.roll_back,
     "nodes/{id}/drain": _set_availability("drain"),
     "nodes/{id}/activate": _set_availability("active"),
 }

@@ -28,6 +28,7 @@ CONTENT_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascri
 MAX_BODY_BYTES = 4096
 SHUTDOWN_TIMEOUT = 1.0
 _ID = "{id:[A-Za-z0-9]{1,64}}"
+_PARTS = {"id": _ID, "stack": "{id:[A-Za-z0-9][A-Za-z0-9_.-]{0,63}}", "number": "{number:[0-9]{1,9}}"}
 
 log = logging.getLogger("swarmpy.web")
 # The error about a malformed request quotes its headers, which may include the token.
@@ -75,9 +76,9 @@ class Dashboard:
         app.router.add_get("/api/feed", self._cluster_feed)
         app.router.add_get(f"/api/services/{_ID}/logs", self._logs)
         for path, query in QUERIES.items():
-            app.router.add_get(f"/api/{path.format(id=_ID)}", partial(self._query, query))
+            app.router.add_get(f"/api/{path.format_map(_PARTS)}", partial(self._query, query))
         for path, action in ACTIONS.items():
-            app.router.add_post(f"/api/{path.format(id=_ID)}", partial(self._action, action))
+            app.router.add_post(f"/api/{path.format_map(_PARTS)}", partial(self._action, action))
         return app
 
     @web.middleware
@@ -98,7 +99,7 @@ class Dashboard:
         return web.json_response(session)
 
     async def _query(self, query: Query, request: web.Request) -> web.Response:
-        return web.json_response(await query(self._upstream, request.match_info.get("id", "")))
+        return web.json_response(await query(self._upstream, *request.match_info.values()))
 
     async def _action(self, action: Action, request: web.Request) -> web.Response:
         try:

@@ -15,6 +15,7 @@ from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
+from tests.api.test_releases import deploy, upgrade
 from tests.web.browser import act, browser_page, go, open_tab, region, row
 from tests.web.conftest import serve, update_service
 
@@ -224,3 +225,20 @@ async def test_scheduled_and_held_services(rig: Rig, page: Page) -> None:
         await expect(row(page, "web")).to_contain_text("Waiting to start")
         await go(page, "Services", "web")
         await expect(page.locator("main")).to_contain_text("Waiting for migrate to complete: 0/1 completed")
+
+
+async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) -> None:
+    upgrade(rig)
+    await deploy(rig, 1, Message=HOSTILE)
+    await deploy(rig, 2, Message="second")
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Stacks", "shop")
+        await expect(region(page, "Releases")).to_contain_text(ESCAPED)
+        await row(page, "second").get_by_role("button", name="Changes").click()
+        await expect(page.get_by_role("dialog")).to_contain_text("app:1")
+        assert "hidden-" not in await page.content()
+        await page.get_by_role("button", name="Close").click()
+        await act(page, "Roll back", shows="app:1")
+        await expect(region(page, "Releases")).to_contain_text("Rollback to 1")
+    assert rig.control.current.service_named("shop_web").view.task_template.container.image == "app:1"

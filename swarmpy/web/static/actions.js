@@ -10,12 +10,12 @@ import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
 
-function button(label, onclick, isPossible = true) {
+export function button(label, onclick, isPossible = true) {
   if (store.session.read_only) return null;
   return h("button", { key: label, onclick, disabled: !isPossible || Boolean(store.problem) }, label);
 }
 
-async function perform(path, body, message) {
+export async function perform(path, body, message) {
   toast(message, (await request(path, body)).warnings);
 }
 

@@ -1,0 +1,59 @@
+"""A stack's releases for the dashboard. Specs pass through the allow-list of `specs`."""
+
+from __future__ import annotations
+
+from swarmpy.web import specs
+from swarmpy.web.upstream import Json, RequestError, Upstream
+
+
+async def history(upstream: Upstream, stack: str) -> Json:
+    """Return the stack's releases, oldest first."""
+    reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases")
+    return reply
+
+
+async def _specs(upstream: Upstream, stack: str, number: int | str) -> dict[str, Json]:
+    release = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases/{number}")
+    return {service["name"]: service["spec"] for service in release["services"]}
+
+
+def _service(item: Json, old: dict[str, Json], new: dict[str, Json]) -> Json:
+    name = item["name"]
+    updated = item["action"] == "update" and name in old and name in new
+    return {
+        "name": f"{item['kind']} {name}",
+        "action": item["action"],
+        "changes": specs.differences(old[name], new[name]) if updated else [],
+        "notes": [*item.get("warnings", ()), *item.get("notes", ())],
+    }
+
+
+async def changes(upstream: Upstream, stack: str, number: str) -> Json:
+    """Return what a release changed."""
+    diff = await upstream.get(f"/swarmpy/v1/stacks/{stack}/diff", to=number)
+    old = await _specs(upstream, stack, diff["from"]) if diff["from"] else {}
+    new = await _specs(upstream, stack, number)
+    return {"objects": [_service(item, old, new) for item in diff["objects"]]}
+
+
+async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
+    """Return what a rollback to a release would change, and the `current` release that this holds for."""
+    releases = (await history(upstream, stack))["releases"]
+    plan = await upstream.post(f"/swarmpy/v1/stacks/{stack}/rollback", {"To": int(number)}, plan="true")
+    current = releases[-1]["number"] if releases else 0
+    old, new = await _specs(upstream, stack, current), await _specs(upstream, stack, number)
+    objects = [_service(step, old, new) for step in (*plan["steps"], *plan["leftovers"])]
+    return {
+        "current": current,
+        "objects": [one for one in objects if one["action"] != "keep" or one["notes"]],
+    }
+
+
+async def roll_back(upstream: Upstream, stack: str, body: Json) -> Json:
+    """Return to the release `to`, if the latest is still the `current` one that the user has seen."""
+    if type(body.get("to")) is not int or type(body.get("current")) is not int:
+        raise RequestError(400, "invalid request: `to` and `current` must be release numbers")
+    request = {"To": body["to"], "Current": body["current"]}
+    reply = await upstream.post(f"/swarmpy/v1/stacks/{stack}/rollback", request)
+    steps = (*reply["steps"], *reply["leftovers"])
+    return {"warnings": [f"{step['name']}: {warning}" for step in steps for warning in step["warnings"]]}

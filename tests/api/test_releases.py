@@ -1,0 +1,116 @@
+"""The release routes and their commands, against an in-memory cluster."""
+
+import asyncio
+import base64
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model.commands import AdvanceRelease, StartRelease
+from swarmpy.plan.releases import history, steps
+from swarmpy.state.changes import Put
+
+LABELS = {"com.docker.stack.namespace": "shop"}
+PATH = "/swarmpy/v1/stacks/shop"
+
+
+def upgrade(rig, *, in_use=True):
+    state = rig.control.current
+    nodes = [replace(node, description=replace(node.description, feature_level=2)) for node in state.nodes]
+    rig.control.evolve([*map(Put, nodes), Put(replace(state.cluster, feature_level=2 if in_use else 1))])
+
+
+async def finish(rig):
+    """Let time pass until the running release has ended."""
+    control = rig.control
+    for _ in range(20):
+        control.current = control.current.with_changes([], at=control.current.at + 10**10)
+        control.settle()
+        for release in history.running(control.current):
+            await control.submit(AdvanceRelease(id=release.id))
+
+
+async def deploy(rig, version, **fields):
+    secret = {"SecretName": "key", "File": {"Name": "key", "UID": "0", "GID": "0"}}
+    container = {"Image": f"app:{version}", "Secrets": [secret], "Env": [f"TOKEN=hidden-{version}"]}
+    request = {
+        "Services": [{"Name": "shop_web", "Labels": LABELS, "TaskTemplate": {"ContainerSpec": container}}],
+        "Secrets": [
+            {"Name": "key", "Labels": LABELS, "Data": base64.b64encode(b"canary%d" % version).decode()}
+        ],
+    }
+    reply = await rig.call("POST", f"{PATH}/deploy", request | fields)
+    await finish(rig)
+    return reply
+
+
+async def stack(rig, *words):
+    pipe, command = asyncio.subprocess.PIPE, ("-m", "swarmpy", "-H", f"unix://{rig.socket}", "stack")
+    process = await asyncio.create_subprocess_exec(sys.executable, *command, *words, stdout=pipe, stderr=pipe)
+    out, err = await process.communicate()
+    return process.returncode, (out + err).decode()
+
+
+async def test_commands_show_the_history_and_roll_back(rig):
+    upgrade(rig)
+    await deploy(rig, 1, Message="first\x1b[2J", Commit="a" * 40, Dirty=True)
+    assert (await deploy(rig, 2))[1]["release"] == 2
+    assert (await deploy(rig, 2))[1]["release"] is None
+    _, listing = await stack(rig, "history", "shop")
+    assert all(text in listing for text in ("aaaaaaa-dirty", "first\\x1b[2J", "changed shop_web"))
+    _, changes = await stack(rig, "diff", "shop")
+    assert all(text in changes for text in ('"app:1" -> "app:2"', '"key, revision 1" -> "key, revision 2"'))
+    _, release = await rig.call("GET", f"{PATH}/releases/1")
+    assert release["services"][0]["files"] == [{"kind": "secret", "name": "key", "revision": 1}]
+    assert "canary" not in f"{listing}{changes}{release}"
+
+    before = rig.control.current
+    assert "~ service shop_web (restarts 1 task)" in (await stack(rig, "rollback", "--plan", "shop"))[1]
+    code, text = await stack(rig, "rollback", "--to", "9", "shop")
+    assert (code, "has no release 9" in text, rig.control.current) == (1, True, before)
+    assert "Rolling back shop to release 1" in (await stack(rig, "rollback", "-d", "shop"))[1]
+    assert rig.control.current.service_named("shop_web").view.task_template.container.image == "app:1"
+    assert "is being rolled back to release 1" in (await stack(rig, "rollback", "shop"))[1]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status"),
+    [
+        ("GET", "releases/x", None, 400),
+        ("GET", "releases/7", None, 404),
+        ("GET", "diff?from=-1", None, 400),
+        ("POST", "rollback", {"To": "1"}, 400),
+        ("POST", "rollback", {"To": 1, "Current": 1}, 400),
+        ("POST", "deploy", {"Message": "x" * 1001}, 400),
+        ("POST", "deploy", {"Commit": "main"}, 400),
+    ],
+)
+async def test_bad_request_changes_nothing(rig, method, path, body, status):
+    upgrade(rig)
+    for version in (1, 2):
+        await deploy(rig, version)
+    before = rig.control.current
+    assert (await rig.call(method, f"{PATH}/{path}", body))[0] == status
+    assert rig.control.current is before
+
+
+async def test_deployment_uses_the_new_level_only_when_asked(rig):
+    assert (await deploy(rig, 1))[1]["release"] is None
+    status, reply = await deploy(rig, 2, Atomic=True)
+    assert (status, "need swarmpy 0.3.0 or later on every manager" in reply["message"]) == (400, True)
+    upgrade(rig, in_use=False)
+    await deploy(rig, 2)
+    assert rig.control.current.cluster.feature_level == 1
+    assert not any(isinstance(command, StartRelease) for command in rig.control.commands)
+    assert "--release-history-limit" in (await rig.call("GET", f"{PATH}/releases"))[1]["notice"]
+    assert (await deploy(rig, 3, Atomic=True))[1]["release"] == 2
+    assert rig.control.current.cluster.feature_level == 2
+
+
+async def test_stack_too_large_for_a_release_is_still_deployed(rig, monkeypatch):
+    upgrade(rig)
+    monkeypatch.setattr(steps, "MAX_BYTES", 10)
+    assert "too large for a release" in (await deploy(rig, 1, Atomic=True))[1]["message"]
+    assert (await deploy(rig, 1))[0] == 200
+    assert rig.control.current.service_named("shop_web")
