@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from swarmpy.sim.scenarios.outcome import Outcome
 
-SCENARIOS = ("cluster", "consensus", "volumes")
+SCENARIOS = ("cluster", "consensus", "volumes", "releases")
 
 
 class TracebackRecorder(logging.Handler):
@@ -68,6 +68,16 @@ def run_seed(
                 seed, managers=managers or (1, 3)[seed % 2], workers=2 if workers is None else workers,
                 duration=duration or 120.0, faults=faults, sink=sink,
             ).run()  # fmt: skip
+        elif scenario == "releases":
+            from swarmpy.sim.scenarios.releases import ReleaseScenario
+
+            outcome = ReleaseScenario(
+                seed,
+                managers=managers or 3,
+                workers=1 if workers is None else workers,
+                faults=faults,
+                sink=sink,
+            ).run()
         else:
             outcome = ConsensusScenario(
                 seed, members=members, duration=duration or 10.0, faults=faults, sink=sink

@@ -1,0 +1,132 @@
+"""The releases scenario: deployments and rollbacks of a stack, whose leader dies in the middle of each."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from swarmpy.model.commands import StartRelease
+from swarmpy.model.ids import random_id
+from swarmpy.model.objects import Release
+from swarmpy.plan import stack as stacks
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.releases import history, rollback, steps
+from swarmpy.plan.releases.execution import MAX_STEPS
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.fakes.environment import Simulation
+from swarmpy.sim.faults.base import REGISTRY
+from swarmpy.sim.faults.nemesis import Nemesis
+from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.state.snapshot import ClusterState
+
+STACK, ROUNDS = "shop", 5
+SERVICES = MAX_STEPS + 6
+"""More than one Raft log entry takes. Only the first and the last have tasks."""
+FAULTS = ("kill-leader", "blackout")
+_LABELS = {stacks.NAMESPACE_LABEL: STACK}
+
+
+def _stack(version: int, *, broken: bool) -> stacks.Stack:
+    """Return a version of the stack. In a broken one, the last service's tasks fit on no node."""
+    services = []
+    for number in range(SERVICES):
+        last = number == SERVICES - 1
+        constraints = ["node.labels.missing==true"] if broken and last else []
+        template = {"ContainerSpec": {"Image": f"app:{version}"}, "Placement": {"Constraints": constraints}}
+        mode = {"Replicated": {"Replicas": 2 if last or not number else 0}}
+        spec = {"Name": f"s{number:02}", "Labels": _LABELS, "TaskTemplate": template, "Mode": mode}
+        services.append((json.dumps(spec), ""))
+    return stacks.Stack(STACK, services=tuple(services))
+
+
+class ReleaseScenario(OperatedScenario):
+    """Rounds of one release and one fault. After each, the whole stack must run one version."""
+
+    def __init__(
+        self, seed: int, *, managers: int, workers: int, faults: Sequence[str] | None = None,
+        sink: Callable[[str], None] | None = None,
+    ) -> None:  # fmt: skip
+        sim = Simulation(seed, sink=sink, max_time=(ROUNDS + 2) * 2 * SETTLE_TIMEOUT)
+        super().__init__(sim, sim.make_rng("releases"), managers, workers)
+        self._faults = FAULTS if faults is None else faults
+        self._nemesis = Nemesis(sim, ())
+        self._acknowledged: set[str] = set()
+
+    def _check(self) -> None:
+        numbers = [release.number for release in history.running(self._state)]
+        if len(numbers) > 1:
+            self.sim.report_violation("one-release", f"releases {numbers} run at once")
+
+    async def _start(self, control: ControlPlane, release: Release) -> None:
+        await control.submit(StartRelease(release=release))
+        self._acknowledged.add(release.id)
+
+    async def _deploy(
+        self, control: ControlPlane, state: ClusterState, version: int, *, broken: bool
+    ) -> None:
+        key = random_id(self._rng.randbytes)
+        planned = steps.from_plan(stacks.plan(state.at, state, _stack(version, broken=broken), key))
+        await self._start(control, Release(id=key, stack=STACK, atomic=broken, steps=steps.encode(planned)))
+
+    async def _roll_back(self, control: ControlPlane, state: ClusterState) -> None:
+        key, target = (
+            random_id(self._rng.randbytes),
+            rollback.choose_target(state, self._releases()[-1], None),
+        )
+        encoded = steps.encode(steps.from_plan(rollback.plan(state.at, state, target, key)))
+        await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=encoded))
+
+    def _releases(self) -> list[Release]:
+        return history.releases_of(self._state, STACK)
+
+    async def _inject_fault(self) -> None:
+        """Strike as the release is committed, between its entries, or while its tasks are replaced."""
+        await asyncio.sleep(
+            self._rng.choice((0.005, 0.02, 0.05, 0.1, 2.0, 61.0)) * self._rng.uniform(0.5, 1.5)
+        )
+        name = self._rng.choice(self._faults) if self._faults else ""
+        if name and (undo := REGISTRY[name].inject(self.sim, None, self._rng)):
+            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
+            await asyncio.sleep(self._rng.uniform(1.0, 15.0))
+            undo()
+
+    def _unsettled(self) -> Iterator[str]:
+        yield from self._missing_nodes()
+        yield from (f"release {release.number} has not ended" for release in history.running(self._state))
+        for service in self._state.services:
+            if not compute_progress(self._state, service).converged:
+                yield f"service {service.name} has not converged"
+
+    def _check_round(self) -> None:
+        state, last = self._state, self._releases()[-1]
+        running = {service.name: service.view.task_template.container.image for service in state.services}
+        recorded = {name: spec.image for name, spec in history.specs_of(state, last).items()}
+        if len(running) != SERVICES or len(set(running.values())) != 1 or running != recorded:
+            self.sim.report_violation("whole-release", f"release {last.number} left {set(running.values())}")
+        if last.state != "succeeded" or last.atomic:
+            self.sim.report_violation("good-release", f"release {last.number} {last.state}: {last.reason}")
+        if lost := self._acknowledged - state.releases.rows.keys():
+            self.sim.report_violation("release-kept", f"acknowledged releases are missing: {sorted(lost)}")
+        if twice := [item.name for item in state.services if item.previous_spec == item.spec]:
+            self.sim.report_violation("step-once", f"service {twice[0]} was updated twice")
+        self._acknowledged.clear()
+
+    async def main(self) -> None:
+        """Form the cluster, deploy the stack and run the rounds."""
+        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim.heal()
+        await self._wait_for(self._missing_nodes)
+        await self._attempt(partial(self._deploy, version=0, broken=False))
+        await self._wait_for(self._unsettled)
+        for version in range(1, ROUNDS + 1):
+            deploy = partial(self._deploy, version=version, broken=self._rng.random() < 0.3)
+            operation = self._roll_back if self._rng.random() < 0.4 else deploy
+            await asyncio.gather(self._attempt(operation), self._inject_fault())
+            sim.heal()
+            await self._wait_for(self._unsettled)
+            self._check_round()
+        observer.cancel()
+        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
+            sim.report_violation("no-crash", error)

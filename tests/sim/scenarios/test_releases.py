@@ -1,0 +1,14 @@
+"""A release is carried out whole and once, although its leader dies."""
+
+import pytest
+
+from swarmpy.sim.runs import run_seed
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.full) for n in range(1, 8))])
+def test_seed(seed):
+    outcome = run_seed("releases", seed)
+    assert outcome.violation is None, f"swarmpy sim --world releases --seed {seed}"
+    assert outcome.faults
