@@ -198,7 +198,7 @@ RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     "release-spec",
     ReleaseSpec,
     lambda item: item.name,
-    indexes={"file": lambda item: item.files},
+    indexes={"file": lambda item: item.files, "object": lambda item: (f"{item.kind}/{item.name}",)},
     redacted=("auth",),
     plural="release_specs",
 )

@@ -78,7 +78,7 @@ from swarmpy.model import acme, codec, compression, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, dependencies, devices, rebalance, routes
+from swarmpy.model.labels import autoscale, dependencies, devices, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
 from swarmpy.model.routes import Backend, ProxyConfig
@@ -912,6 +912,12 @@ def route_certificate_secrets(damage: tuple[int, bytes]) -> None:
     with suppress(CertificateError), warnings.catch_warnings(action="ignore"):
         bundle = route_pki.read_bundle((ssl.DER_cert_to_PEM_cert(bytes(der)) + issued.key).encode(), "a.test")
         assert route_pki.read_bundle((bundle.chain + bundle.key).encode(), "a.test") == bundle
+
+
+@target(_joined("1", "0", "9", "-", " ", "²"))
+def release_history_limits(text: str) -> None:
+    with suppress(ValueError):
+        assert 1 <= releases.parse_limit(text) <= releases.MAX_LIMIT
 
 
 @target(st.tuples(st.lists(st.binary(max_size=12) | st.just(b"\2\0\0\0\0\0\0\3")), st.booleans()))

@@ -36,8 +36,8 @@ async def apply_as_release(
     Directories, secrets and configs come first. They change nothing that the stack runs, and can be larger
     than a Raft log entry. So can the other steps, which are then applied one by one. Raises StackError.
     """
-    first = [step for step in steps if step.kind not in ("service", "network") and step.action != "remove"]
-    rest = [step for step in steps if step.command is not None and step not in first]
+    first = [step for step in steps if _is_preparation(step)]
+    rest = [step for step in steps if step.command is not None and not _is_preparation(step)]
     encoded = stored.encode(stored.from_plan(rest))
     try:
         if len(encoded) > stored.MAX_BYTES:
@@ -56,6 +56,10 @@ async def apply_as_release(
     if release.applied < len(rest):
         raise StackError("stack", release.stack, FailedPrecondition(release.reason))
     return release.number
+
+
+def _is_preparation(step: Step) -> bool:
+    return step.kind not in ("service", "network") and step.action != "remove"
 
 
 def _sparing(step: Step, services: tuple[str, ...]) -> Step:

@@ -48,6 +48,12 @@ def specs_of(state: ClusterState, release: Release, kind: str = "service") -> di
     return {spec.name: spec for spec in kept if spec.kind == kind}
 
 
+def versions_of(state: ClusterState, stack: str, service: str) -> list[tuple[Release, ReleaseSpec]]:
+    """Return each release of the stack that has the service, oldest first, with the service's spec."""
+    kept = state.indexes["release-spec", "object"].get(f"service/{service}", {}).values()
+    return [(item, spec) for item in releases_of(state, stack) for spec in kept if spec.id in item.specs]
+
+
 def last_successful(state: ClusterState, stack: str, before: int) -> Release | None:
     """Return the last release before the number `before` that succeeded and has services to return to."""
     earlier = (item for item in reversed(releases_of(state, stack)) if item.number < before)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.model.ids import derive_id
-from swarmpy.model.kinds import NETWORK, SERVICE
+from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.plan.releases.steps import MAX_BYTES
@@ -68,7 +68,9 @@ class Ledger:
 
     def stack_specs(self, stack: str) -> list[ReleaseSpec]:
         """Return the present specs of the stack's services, and of its networks if it has services."""
-        found = [specs.of_service(self.state, item) for item in owned(self.state, SERVICE, stack)]
+        found = [
+            specs.of_service(self.state, one) for one in self.state.services if history.stack_of(one) == stack
+        ]
         networks = owned(self.state, NETWORK, stack) if found else []
         return found + [specs.of_network(stack, item) for item in networks]
 

@@ -33,7 +33,7 @@ def of_service(state: ClusterState, service: Service) -> ReleaseSpec:
         raw["Mode"] = {"Replicated": {}}
     text = _canonical(raw)
     return ReleaseSpec(
-        id=_digest(text),
+        id=_digest(f"service {stack_of(service)} ".encode() + text),
         stack=stack_of(service),
         kind="service",
         name=service.name,
@@ -49,7 +49,7 @@ def of_service(state: ClusterState, service: Service) -> ReleaseSpec:
 def of_network(stack: str, network: Network) -> ReleaseSpec:
     """Return the spec of one of the stack's networks."""
     text = _canonical(parse_spec(network.spec))
-    key = _digest(b"network" + text)
+    key = _digest(f"network {stack} ".encode() + text)
     return ReleaseSpec(id=key, stack=stack, kind="network", name=network.name, data=zlib.compress(text))
 
 

@@ -13,16 +13,15 @@ from swarmpy.state.snapshot import ClusterState
 def release_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn of a container that has failed before, and of a rollback to one that has never succeeded."""
     stack = history.stack_of(new)
-    releases = history.releases_of(state, stack) if old else []
-    if old is None or not releases or old.view.task_template.container == new.view.task_template.container:
+    if old is None or not stack or old.view.task_template.container == new.view.task_template.container:
         return
-    past = [(item, spec) for item in releases if (spec := history.specs_of(state, item).get(new.name))]
+    past = history.versions_of(state, stack, new.name)
     digest, image = container_digest(new), new.view.task_template.container.image
     same = [item for item, spec in past if spec.container == digest]
     if any(item.state == "succeeded" for item in same):
         return
     if new.update is not None and new.update.state == "rollback_started" and same:
-        good = history.last_successful(state, stack, releases[-1].number)
+        good = history.last_successful(state, stack, past[-1][0].number)
         remedy = (
             f"'swarmpy stack rollback {stack} --to {good.number}' returns to the last release that did"
             if good
