@@ -85,7 +85,9 @@ async def test_every_operation_checks_token_host_and_origin(rig: Rig, visitor: V
     ]
     for method, path in ROUTES:
         for status, headers in [*refusals, *([(403, {"Origin": None})] if method == "POST" else [])]:
-            reply = await visitor.call(method, path.format(id=key), {"replicas": 9}, **headers)
+            reply = await visitor.call(
+                method, path.format(id=key, stack="shop", number=1), {"replicas": 9}, **headers
+            )
             assert reply[0] == status, (path, headers)
     assert len(rig.control.commands) == 1
     tunnel = {"Host": "localhost:9000", "Origin": "http://localhost:9000"}
@@ -137,7 +139,9 @@ async def test_read_only_refuses_every_action(rig: Rig) -> None:
     key = await rig.create()
     async with visit(rig, read_only=True) as visitor:
         for path in ACTIONS:
-            status, body = await visitor.call("POST", path.format(id=key), {"replicas": 9})
+            status, body = await visitor.call(
+                "POST", path.format(id=key, stack="shop", number=1), {"replicas": 9}
+            )
             assert (status, "read-only" in body["message"]) == (403, True)
         assert (await visitor.call("GET", f"services/{key}"))[0] == 200
     assert len(rig.control.commands) == 1

@@ -10,7 +10,7 @@ from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.plan.releases.ledger import Ledger
-from swarmpy.state.changes import Change
+from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
@@ -35,26 +35,25 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
 
     A stack ends with its last service, and so does its history.
     """
-    after = state.with_changes(changes, at=now)
-    changed = _changed_services(state, after, changes)
+    if not (changed := _changed_services(state, changes)):
+        return changes
     ledger = Ledger(now, state)
     opened = {stack: _open(ledger, stack, names, caller) for stack, names in sorted(changed.items())}
     ledger.apply(changes)
     for stack, release in opened.items():
-        if not any(history.stack_of(item) == stack for item in after.services.rows.values()):
+        if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
         elif release is not None:
             _store(ledger, release, changed[stack])
     return ledger.changes
 
 
-def _changed_services(
-    before: ClusterState, after: ClusterState, changes: list[Change]
-) -> dict[str, set[str]]:
+def _changed_services(before: ClusterState, changes: list[Change]) -> dict[str, set[str]]:
     """Return, by stack, the names of the services whose spec changes."""
     changed: dict[str, set[str]] = {}
-    for key in (change.key[1] for change in changes if change.key[0] == "service"):
-        old, new = before.services.get(key), after.services.get(key)
+    for change in (change for change in changes if change.key[0] == "service"):
+        old = before.services.get(change.key[1])
+        new = change.item if isinstance(change, Put) and isinstance(change.item, Service) else None
         members = [item for item in (old, new) if item and history.stack_of(item)]
         if members and (old is None or new is None or _differs(before, old, new)):
             for item in members:

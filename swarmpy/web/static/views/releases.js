@@ -53,7 +53,8 @@ function rollBack(path, stack, to) {
 }
 
 function description(release) {
-  const origin = release.restores ? `Rollback to ${release.restores}` : !release.message && release.changed.join(", ");
+  const changed = !release.message && release.changed.length > 0 && `Changed ${release.changed.join(", ")}`;
+  const origin = release.restores ? `Rollback to ${release.restores}` : changed;
   const text = [origin, release.message].filter(Boolean).join(": ");
   return [h("div", text || none()), release.reason && h("div", h("span.error-text", capitalize(release.reason)))];
 }
