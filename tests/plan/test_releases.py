@@ -126,6 +126,12 @@ def test_atomic_first_release_says_that_nothing_was_rolled_back(h):
     assert "it was not rolled back: no release" in h.releases[0].reason
 
 
+def test_crash_loop_without_a_restart_delay_fails_the_release(h):
+    template = {"ContainerSpec": {"Image": "app:crash"}, "RestartPolicy": {"Delay": 0}}
+    h.deploy(service("web", TaskTemplate=template))
+    assert "its tasks keep failing" in h.releases[0].reason
+
+
 def test_change_to_a_broken_stack_does_not_succeed_and_a_recovered_one_does(h):
     h.deploy(app("crash"), app(1, "worker"))
     h.change(app(2, "worker"))

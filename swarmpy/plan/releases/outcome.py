@@ -16,7 +16,7 @@ from swarmpy.plan.releases import history, specs
 from swarmpy.state.snapshot import ClusterState
 
 MIN_FAILURES, MIN_FAILING = 3, 30 * SECOND
-"""A service has failed once its tasks have failed this often, this long after the release was applied."""
+"""A service has failed once its tasks have failed this often, the last time this long after the release."""
 PENDING_TIMEOUT = 60 * SECOND
 """How long a task may remain unschedulable."""
 
@@ -92,12 +92,8 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
         return f"{cause}, and its restart policy allows no further attempt"
     live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
     often = failing and ((failing.looping and failing.count >= MIN_FAILURES) or not failing.exact)
-    if (
-        failing
-        and often
-        and elapsed >= MIN_FAILING
-        and any(task.desired < TaskState.RUNNING for task in live)
-    ):
+    restarted_late = any(task.created_at >= now - elapsed + MIN_FAILING for task in live)
+    if failing and often and restarted_late:
         return f"its tasks keep failing: {failing.summary}"
     for task in live:
         waited = min(elapsed, now - task.created_at)
