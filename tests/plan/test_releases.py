@@ -172,6 +172,14 @@ def test_requests_of_one_process_form_one_release(h):
     assert len(used) == 6
 
 
+def test_requests_of_an_unknown_process_are_grouped_only_briefly(h):
+    h.deploy(app(1, "a"), app(1, "b"), app(1, "c"))
+    for name, pause in (("a", 1), ("b", 10), ("c", 0)):
+        h.change(app(2, name), replace(ALICE, pid=0))
+        h.advance(pause)
+    assert [one.changed for one in h.releases[1:]] == [("a", "b"), ("c",)]
+
+
 def test_autoscaling_and_restarts_are_no_releases(h):
     limits = {"ContainerSpec": {"Image": "app:1"}, "Resources": {"Reservations": {"NanoCPUs": 10**7}}}
     labels = {autoscale.LABEL: "min=1,max=5,cpu=50%"}

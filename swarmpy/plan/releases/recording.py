@@ -15,9 +15,9 @@ from swarmpy.state.snapshot import ClusterState
 
 RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
 """Autoscaling, restarts and runs of a job are not among them."""
-GROUPING_WINDOW = 30 * SECOND
+GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
 """One process's changes to different services form one release if they follow each other this closely.
-`docker stack deploy` sends a request for each service.
+`docker stack deploy` sends a request for each service. A process in another PID namespace is unknown.
 """
 
 
@@ -70,8 +70,9 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     last = history.latest(ledger.state, stack)
     if last is not None and last.steps:
         return None
-    process = f"{caller.node}/{caller.uid}/{caller.pid}" if caller and caller.pid else ""
-    recent = last is not None and ledger.now - last.applied_at <= GROUPING_WINDOW
+    process = f"{caller.node}/{caller.uid}/{caller.pid}" if caller else ""
+    window = GROUPING_WINDOW if caller and caller.pid else UNKNOWN_PROCESS_WINDOW
+    recent = last is not None and ledger.now - last.applied_at <= window
     if last and recent and process and last.process == process and names.isdisjoint(last.changed):
         return replace(last, state="running", reason="", failed=(), ended_at=0)
     number = ledger.close_latest(stack) + 1
