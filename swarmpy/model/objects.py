@@ -714,6 +714,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     move: VolumeMove | None = None
     found: bool = False
     """Whether a survey found it on the node, and no task has used it since."""
+    single_writers: tuple[VolumeUser, ...] = ()
+    """The users that wrote to it as their service's only replica, sorted. Scaling up does not end that."""
     unwritten: bool = False
     """Whether it was created for a read-only mount, and no task has mounted it read-write since."""
     restored_from: int = 0

@@ -124,18 +124,15 @@ class VolumeOperations:
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
 
     async def use(self, name: str, node: Node) -> None:
-        """Make the node's copy the current one. The tasks that use another copy restart on it."""
+        """Make the node's copy the current one. The first slots that use another copy restart on it."""
         await catalog.fetch(self._control, node, name)
         state = await self._control.read_state()
         if any(map(is_moving, state.volumes_named(name))):
             raise FailedPrecondition(f"volume {name} is being moved: try again when that has finished")
-        current = (state.nodes.get(item.node_id) for item in state.volumes_named(name) if item.users)
+        copies = [item for item in state.volumes_named(name) if item.users]
+        first = [item for item in copies if any(user.slot == 1 for user in item.users)]
+        current = (state.nodes.get(item.node_id) for item in first or copies)
         others = [item for item in current if item is not None and is_reachable(item) and item.id != node.id]
-        if len(others) > 1:
-            raise FailedPrecondition(
-                f"volume {name} has separate data on several nodes, so it has no single current copy: scale "
-                "its services to one replica, and remove the other copies"
-            )
         async with self._lease((name,), others, "a change to another copy").held():
             await self._control.submit(RecordVolume(name=name, node_id=node.id))
 

@@ -172,8 +172,8 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
     } - before
     if added and affinity.affinity_of(state, new) == AUTO:
         yield (
-            f"each replica keeps its anonymous volume at {listed(added)}, and waits for the node that has "
-            "it: if that is scratch space, use a tmpfs or set --volume-affinity none"
+            f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
+            "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
         )
 
 
@@ -199,11 +199,16 @@ def _renamed(state: ClusterState, old: Service | None, new: Service) -> Iterator
 def _no_longer_single(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     if old is None or affinity.has_one_replica(new) or not affinity.protects_data(state, new):
         return
-    before, after = (affinity.exclusive_volumes(state, item, _sample(state, new, 1)) for item in (old, new))
-    if names := [name for name in before - after if state.volumes_named(name)]:
+    first, second = (task_volumes(state, _sample(state, new, slot), "", new) for slot in (1, 2))
+    before = (
+        affinity.exclusive_volumes(state, old, _sample(state, new, 1))
+        if affinity.has_one_replica(old)
+        else ()
+    )
+    if names := [name for name in before if name in first and name in second and state.volumes_named(name)]:
         yield (
-            f"volume {listed(names)} is not replicated: replicas on other nodes get an empty one, and those "
-            "on its node share the files; a database needs one replica, or a volume name with {{.Task.Slot}}"
+            f"volume {listed(names)} is not replicated: the new replicas get clients, but an empty volume on "
+            "other nodes; a database needs one replica, or a volume name with {{.Task.Slot}}"
         )
 
 
@@ -211,9 +216,13 @@ def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[s
     task = _sample(state, new, 1)
     for name in sorted(affinity.exclusive_volumes(state, new, task)) if old is None else ():
         for other, _ in affinity.sharers(state.services).get(name, ()):
-            running = (item for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING)
-            if any(is_same_program(task, item) and allows(state, task, item.node_id) for item in running):
-                yield f"it does not start while service {other.name} runs the same program on volume {name}"
+            placed = {item.node_id for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING}
+            meets = mode_of(other).replicas(other) and any(allows(state, task, key) for key in placed or [""])
+            if meets and is_same_program(task, _sample(state, other, 1)):
+                yield (
+                    f"service {other.name} runs the same program on volume {name}, so only one of the two "
+                    "starts: remove one, or set --volume-affinity preferred on both"
+                )
 
 
 def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:

@@ -23,6 +23,7 @@ from swarmpy.plan.admission import volume_moves
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes.affinity import has_one_replica
 from swarmpy.plan.volumes.holds import end_hold
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
@@ -112,6 +113,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
         new = replace(
             new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
             hold=None, provisional=False, resumed=False, found=False, move=None, unwritten=old.unwritten,
+            single_writers=old.single_writers,
         )  # fmt: skip
         stale = replace(
             old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False,
@@ -130,10 +132,11 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
     volume = state.volume_on(command.name, command.node_id) or new_volume(
         state, command.name, command.node_id
     )
-    users = {user.service: user for user in volume.users}
+    users = {user.service: user for user in volume.users if not _was_scaled_away(state, user)}
     cause = f"volume {volume.name} was imported on node {volume.node_name}"
     changes: list[Change] = []
-    for other in state.volumes_named(command.name) if is_local(volume) else ():
+    copies = state.volumes_named(command.name) if is_local(volume) else []
+    for other in sorted(copies, key=lambda item: min((user.slot for user in item.users), default=0)):
         if other.id == volume.id:
             continue
         taken = [user for user in _idle_users(state, other) if users.setdefault(user.service, user) is user]
@@ -158,6 +161,11 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         restored_from=0,
     )
     return [Put(imported, cause), *changes]
+
+
+def _was_scaled_away(state: ClusterState, user: VolumeUser) -> bool:
+    service = state.service_named(user.service)
+    return user.slot > 1 and service is not None and has_one_replica(service)
 
 
 def _idle_users(state: ClusterState, volume: Volume) -> list[VolumeUser]:

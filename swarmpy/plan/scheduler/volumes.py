@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from swarmpy.model.labels.volumes import NONE
+from swarmpy.model.labels.volumes import AUTO, NONE
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
-from swarmpy.model.objects import Node, Service, Task, VolumeUser
+from swarmpy.model.objects import Node, Service, Task, Volume, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import availability, is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.scheduler import constraints
@@ -270,6 +270,11 @@ class VolumePlacement:
                 )
                 unusable |= dict.fromkeys(state.nodes.rows.keys() - defined, wait)
             for item in copies if is_local(requested) else ():
+                if writer := _single_writer_of(state, service, task, item):
+                    unusable[item.node_id] = Wait(
+                        f"{waits.located(state, [name], item.node_id)}, which belongs to {writer.name}",
+                        "scale back, or set --volume-affinity preferred if the replicas can share the files",
+                    )
                 is_left = item.left_by and not item.users and name in exclusive_volumes(state, service, task)
                 if item.moved_to or (is_left and task.slot):
                     node = node_name(state, item.node_id)
@@ -297,6 +302,16 @@ class VolumePlacement:
                     if task.desired > TaskState.RUNNING:
                         found.stopping.setdefault(user_of(task), []).append(task)
         return self._occupants[node_id]
+
+
+def _single_writer_of(
+    state: ClusterState, service: Service | None, task: Task, volume: Volume
+) -> VolumeUser | None:
+    """Return the other replica that had the volume to itself before the task's service was scaled up."""
+    if affinity_of(state, service) != AUTO or user_of(task) in volume.users:
+        return None
+    writers = (user for user in volume.single_writers if user in volume.users)
+    return next((user for user in writers if user.service == task.service_name), None)
 
 
 def _unavailable(node: Node) -> str:

@@ -1,6 +1,7 @@
 """Volume affinity: how strongly a slot is tied to its data, and which volumes only one task may write to.
 
-A volume is single-writer if it is node-local, mounted read-write, and belongs to one replica.
+A volume is single-writer if it is node-local, mounted read-write, and belongs to one replica. It stays so
+for that replica when the service is scaled up.
 """
 
 from __future__ import annotations
@@ -13,9 +14,16 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.volumes import AFFINITIES, AUTO, LABEL, PREFERRED, REQUIRED
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.plan import features
-from swarmpy.plan.volumes.mounts import NamedVolume, is_local, requested_volume, task_volumes, volume_mounts
+from swarmpy.plan.volumes.mounts import (
+    NamedVolume,
+    is_local,
+    requested_volume,
+    task_volumes,
+    user_of,
+    volume_mounts,
+)
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table, TableChange
 
@@ -63,7 +71,13 @@ def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) 
     names = {name for name, volume in mounted.items() if volume.writable and _stays_local(state, volume)}
     if isinstance(task.slot_key, str) or has_one_replica(service):
         return names
-    return names - task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service).keys()
+    shared = task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service)
+    return {name for name in names if name not in shared or was_single_writer(state, user_of(task), name)}
+
+
+def was_single_writer(state: ClusterState, user: VolumeUser, name: str) -> bool:
+    """Return whether the slot had the volume to itself before its service was scaled up."""
+    return any(user in item.single_writers and user in item.users for item in state.volumes_named(name))
 
 
 def contested_volumes(state: ClusterState, service: Service | None, old: Task, new: Task) -> set[str]:

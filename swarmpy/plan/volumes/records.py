@@ -21,7 +21,7 @@ from swarmpy.model.objects import Task, Volume, VolumeUser
 from swarmpy.plan import features
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes.affinity import affinity_of, is_pinned
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, is_pinned
 from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.mounts import (
     is_local,
@@ -101,6 +101,7 @@ class _Recorder:
                 volume = replace(volume, unwritten=is_unwritten and not requested.writable)
             if is_local(volume) and not self._is_superseded(task, name):
                 volume = self._claim(task, volume, old_copy=old_copy)
+                volume = _note_single_writer(state, task, volume) if requested.writable else volume
             elif is_local(volume) and user not in volume.users:
                 volume = replace(volume, left_by=_with(volume.left_by, user))
             self.changed[volume.id] = volume
@@ -150,6 +151,18 @@ class _Recorder:
             unclaimed=False,
             found=False,
         )
+
+
+def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volume:
+    service, user = state.services.get(task.service_id), user_of(task)
+    writers = tuple(item for item in volume.single_writers if item in volume.users)
+    if service is None or not features.is_in_use(state, features.AUTO_AFFINITY):
+        return volume
+    if affinity_of(state, service) != AUTO:
+        writers = _without(writers, user)
+    elif has_one_replica(service):
+        writers = _with(writers, user)
+    return replace(volume, single_writers=writers)
 
 
 def _make_room(state: ClusterState, users: tuple[VolumeUser, ...], new: VolumeUser) -> tuple[VolumeUser, ...]:

@@ -108,7 +108,7 @@ def test_overlap_ends_when_the_affinity_changes_during_an_update(cluster):
 def test_renamed_service_waits_for_the_old_one(cluster):
     home = cluster.start_crowded(stateful())
     [warning] = cluster.deploy(stateful("postgres", image="app:2"))
-    assert "while service db runs the same program" in warning
+    assert "service db runs the same program" in warning
     assert "swarmpy service rm db" in reason(cluster, "postgres")
     cluster.remove(cluster.state.service_named("db").id)
     assert reason(cluster, "postgres").endswith("db.1 is still stopping")
@@ -248,7 +248,7 @@ def test_requested_move_can_be_joined_and_cancelled(cluster):
 
 def test_anonymous_volume_keeps_its_name_and_restarts_nothing(cluster):
     [notice] = cluster.deploy(stateful(replicas=2, mounts=[mount("")]))
-    assert notice.startswith("each replica keeps its anonymous volume at /0")
+    assert notice.startswith("each replica gets an anonymous volume at /0")
     names = {volume.name for volume in cluster.state.volumes}
     assert cluster.deploy(stateful(replicas=2, mounts=[mount("")], image="app:2")) == ()
     tasks = cluster.slots()
@@ -315,3 +315,33 @@ def test_renamed_writer_ignores_the_empty_volume_that_its_reader_got_meanwhile(c
     assert cluster.where("web") != [home]
     cluster.deploy(stateful("postgres"))
     assert cluster.where("postgres") == cluster.where("web") == [home]
+
+
+def test_scaling_up_neither_ends_a_wait_nor_puts_a_second_writer_on_the_volume(cluster):
+    cluster.deploy(stateful())
+    [home] = cluster.where()
+    cluster.set_node(home, state=NodeState.DOWN)
+    cluster.deploy(stateful(replicas=5))
+    assert (len(cluster.where()), "which is down" in reason(cluster)) == (4, True)
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.deploy(stateful(replicas=9))
+    assert [slot for slot, node in enumerate(cluster.where(), 1) if node == home] == [1]
+    cluster.deploy(stateful())
+    assert cluster.where() == [home]
+
+
+def test_replicas_share_a_former_single_writer_volume_only_on_request(cluster):
+    cluster.deploy(stateful(template=on("w1")))
+    cluster.deploy(stateful(replicas=2, template=on("w1")))
+    assert "which belongs to db.1: scale back" in cluster.slots()[1].status.err
+    cluster.deploy(stateful(replicas=2, template=on("w1"), affinity="preferred"))
+    assert cluster.where() == ["w1", "w1"]
+
+
+def test_first_slot_can_be_given_the_copy_of_a_replica_that_was_scaled_away(cluster):
+    cluster.deploy(stateful(replicas=3))
+    chosen = cluster.where()[2]
+    cluster.deploy(stateful(replicas=0))
+    cluster.submit(c.RecordVolume(name="data", node_id=f"node-{chosen}"))
+    cluster.deploy(stateful())
+    assert cluster.where() == [chosen]
