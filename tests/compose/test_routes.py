@@ -46,6 +46,8 @@ def test_routes_become_the_label(label, values, expected):
     ("value", "message"),
     [
         ("[https://a.test]", "has a scheme"),
+        ("[{host: a.test, allow: []}]", "would admit everyone"),
+        ("[{host: a.test, basic-auth: }]", "would admit everyone"),
         ("[{port: 80}]", "has no .host"),
         ("[{host: a.test, strip_path: true}]", "strip-path"),
         ("[{host: 'a.test,tls=off'}]", "not a host name"),

@@ -46,7 +46,7 @@ def test_every_node_serves_a_route_until_it_is_removed(cluster: Cluster) -> None
 
 @pytest.mark.full
 def test_an_update_waits_for_a_slow_request(cluster: Cluster) -> None:
-    """As PID 1, httpd would ignore SIGTERM, so the short grace period cuts whatever is left at the stop."""
+    """The image finishes its requests after SIGTERM, so a short grace period makes an early stop visible."""
     options = ["--route", ROUTE, "--update-order", "start-first", "--stop-grace-period", "1s"]
     cluster.swarmpy("service", "create", "--name", "shop", *options, WEB_1)
     wait_served(cluster, "w1", "m2")
