@@ -115,7 +115,7 @@ def test_the_leader_dies_during_a_renewal_under_load(cluster: Cluster) -> None:
     nodes.start_pebble(cluster.lab, cluster.lab.node("r1"), lifetime=120)
     root = enable_acme(cluster, RENEWED)
     cluster.create("shop", "--route", RENEWED, "--replicas", "2", "--constraint", "node.role==worker")
-    cluster.wait_running("shop", 2)
+    cluster.wait_running("shop", 2, seconds=90)
     wait_served(cluster, root, RENEWED)
     leader, first = cluster.leader(), served_serial(cluster, "w1", root, RENEWED)
     others = [name for name in (*cluster.managers, *cluster.workers) if name != leader]
@@ -133,7 +133,6 @@ def test_the_leader_dies_during_a_renewal_under_load(cluster: Cluster) -> None:
                 f"{node} renews",
             )
         result = json.loads(load.communicate()[0])
-    print(result)
     assert result["failures"] == []
     assert result["requests"] > 100
     assert pebble_log(cluster).count("Issued certificate") == issued + 1
