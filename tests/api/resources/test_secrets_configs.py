@@ -159,7 +159,8 @@ async def test_plan_shows_changes_and_unchanged_stack_writes_nothing(rig):
 
 
 async def test_local_volume_of_movable_task_warns(rig):
-    body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data"}])
+    options = {"Labels": {"com.docker.stack.namespace": "s"}}  # otherwise the volume is external
+    body = stack(Mounts=[{"Type": "volume", "Source": "s_data", "Target": "/data", "VolumeOptions": options}])
     assert "--volume-affinity auto" in (await deploy(rig, body, "?plan=true"))["s_a"]["warnings"][0]
     body["Services"][0]["TaskTemplate"]["Placement"] = {"Constraints": ["node.hostname==host1"]}
     assert (await deploy(rig, body))["s_a"]["warnings"] == []
