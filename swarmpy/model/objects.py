@@ -390,6 +390,10 @@ class JobRuns(StrictStruct, frozen=True, kw_only=True):
 
 RUN_ACTIVE, RUN_ENDED = "active", "ended"
 """Values of `Task.run_state`."""
+PULL_LABEL = "io.swarmpy.pull-only"
+"""Task label: the task only fetches an update's image, and is never started."""
+PULLED_ON_LABEL = "io.swarmpy.pulled-on"
+"""Task label: the ID of the node that has fetched the task's image, which the scheduler prefers."""
 ADOPTED_LABEL = "io.swarmpy.adopted"
 """Task label: the task was started after the backup that the cluster was restored from."""
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
@@ -574,6 +578,11 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
         The slots of a replicated job begin at 0, as in Swarm.
         """
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
+
+    @property
+    def only_pulls(self) -> bool:
+        """Whether it only fetches an update's image (see `plan.orchestrator.update_pull`)."""
+        return PULL_LABEL in self.labels
 
     @property
     def kept(self) -> bool:

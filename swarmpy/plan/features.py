@@ -63,6 +63,7 @@ BIND_SOURCES = Feature("checks of bind sources", 2)
 NODE_SETS = Feature("constraints that list several node IDs", 2)
 AUTO_AFFINITY = Feature("volumes with the affinity auto", 2)
 VOLUME_MOVES = Feature("volume moves by the leader", 2)
+PULL_TASKS = Feature("pulls before a stop-first update", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
 ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
@@ -116,6 +117,13 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.CreateInternalCA: CERTIFICATES,
     commands.RecordCertificate: CERTIFICATES,
 }
+
+
+def is_available(state: ClusterState, feature: Feature) -> bool:
+    """Return whether every manager has the feature. Unlike `require`, this records no use."""
+    return is_in_use(state, feature) or all(
+        node_level(node.description) >= feature.level for node in state.nodes if _is_manager(node)
+    )
 
 
 def used_by_command(command: commands.AnyCommand) -> list[Feature]:

@@ -102,14 +102,14 @@ def test_rolling_image_update(cluster: Cluster) -> None:
 
 
 @pytest.mark.full
-def test_update_to_missing_image_stops_at_most_one_task(cluster: Cluster) -> None:
+def test_update_to_missing_image_stops_no_task(cluster: Cluster) -> None:
     cluster.create("typo", "--replicas", "3", "--update-monitor", "1s")
     cluster.wait_running("typo", 3)
     image = ["service", "update", "--no-resolve-image", "--image", "registry:5000/web:tpyo"]
     said = cluster.swarmpy(*image, "typo", check=False, seconds=90)
     assert said.returncode == 1
     assert "service update paused: update paused due to failure or early termination of task" in said.stderr
-    assert len(cluster.tasks("typo", state="Running")) == 2
+    assert len(cluster.tasks("typo", state="Running")) == 3
     said = cluster.swarmpy(*image[:3], "--image", WEB_2, "typo", seconds=90)
     cluster.wait_running("typo", 3)
     cluster.swarmpy(*image, "--update-failure-action", "rollback", "typo", check=False, seconds=90)

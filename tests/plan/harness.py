@@ -175,6 +175,12 @@ class PlanHarness:
                     self.report(task, state)
         raise AssertionError("task states do not converge")
 
+    def pull_images(self) -> None:
+        """Report the pull tasks that have a node as prepared, so that their updates stop the old tasks."""
+        for task in list(self.state.tasks):
+            if task.only_pulls and task.status.state is TaskState.ASSIGNED:
+                self.report(task, TaskState.READY)
+
     def _next_state(self, task: Task) -> TaskState | None:
         task_node = self.state.nodes.get(task.node_id)
         if task_node is None or task_node.status.state != NodeState.READY:

@@ -310,6 +310,8 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
         return [f"will be replaced: {broken}"], 0
     if state < TaskState.ASSIGNED:
         waits.append(f"waiting for a node: {task.status.err or 'not scheduled yet'}")
+    if task.only_pulls:
+        waits.append("it only pulls the new image, and the old task runs until that has succeeded")
     if task.desired == TaskState.READY:
         start_at, reason = start_time(cluster_state, slot, task)
         until = start_at or 0

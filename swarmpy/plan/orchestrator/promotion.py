@@ -29,7 +29,7 @@ def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: 
     changes: list[Change] = []
     wake_times: list[int] = []
     for task in slot.live:
-        if task.desired != TaskState.READY or task.status.state in TERMINAL:
+        if task.desired != TaskState.READY or task.status.state in TERMINAL or task.only_pulls:
             continue
         if any(ADOPTED_LABEL in old.labels for old in stopping_tasks(state, slot, task)):
             continue  # after a restore, the wait is `handover`'s and has no timeout

@@ -13,6 +13,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import is_updating
+from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.pending import pending_reason
 from swarmpy.plan.types import Plan
@@ -56,8 +57,10 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
             now, state, service, slot, origin="stop-first", replaces=older[-1].id, desired=TaskState.READY
         )
         reason = f"service {service.name} is updated stop-first in this slot: {obstacle}"
-        changes += [Put(retire(old, now), reason) for old in older]
-        changes += [Delete("task", blocked.id, reason), Put(replace(task, labels={LABEL: obstacle}), reason)]
+        task = replace(task, labels={LABEL: obstacle})
+        if (pull := PullTasks(state, service).instead_of(task, older[-1], slot)) is None:
+            changes += [Put(retire(old, now), reason) for old in older]
+        changes += [Delete("task", blocked.id, reason), Put(pull or task, reason)]
     return Plan(tuple(changes), wake_at)
 
 

@@ -16,6 +16,7 @@ from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
+from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Put
@@ -75,8 +76,9 @@ def reconcile_update(
         wake_times.append(now)
     if batch:
         wake_times.append(now + PLACEMENT_TIMEOUT)  # a new task may stay pending
+    pulls = PullTasks(state, service)
     for slot_key in batch:
-        changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order)
+        changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order, pulls=pulls)
     return Plan(tuple(changes), earliest(wake_times))
 
 
@@ -97,9 +99,12 @@ def effective_config(service: Service) -> UpdateConfig:
     return service.view.update
 
 
-def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, order: str) -> list[Change]:
+def _update_slot(
+    now: int, state: ClusterState, service: Service, slot: Slot, order: str, *, pulls: PullTasks
+) -> list[Change]:
     """Create the slot's new task. With stop-first, the old task is shut down and the new one is prepared,
     then promoted once the old one has stopped. With start-first, the old task stays until the new one runs.
+    A new image is pulled before anything stops (see `update_pull`).
     """
     reason = f"service {service.name} was updated ({order})"
     old = occupants(slot)
@@ -111,6 +116,8 @@ def _update_slot(now: int, state: ClusterState, service: Service, slot: Slot, or
     )  # fmt: skip
     if overlap and needs_stop_first(state, service, primary, task):
         overlap, task = False, msgspec.structs.replace(task, desired=TaskState.READY)
+    if not overlap and (pull := pulls.instead_of(task, primary, slot)):
+        overlap, task = True, pull
     # A task that is not running serves no traffic, so even start-first retires it immediately.
     changes: list[Change] = [
         Put(retire(item, now), reason) for item in old

@@ -28,6 +28,7 @@ from swarmpy.plan.orchestrator import (
     restart,
     stop_first,
     update,
+    update_pull,
 )
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
@@ -200,6 +201,15 @@ def _stop_first(now: int, state: ClusterState, cached: ServiceCache, _limit: int
     )
 
 
+def _finish_pulls(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    service = cached.service
+    return update_pull.finish_pulls(now, state, service, cached.slot_index) if service else EMPTY_PLAN
+
+
+def _is_pulling(cached: ServiceCache) -> bool:
+    return bool(cached.slot_index.preparing and update_pull.pulling_slots(cached.slot_index))
+
+
 def _end_overlaps(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     service = cached.service
     return stop_first.end_overlaps(now, state, service, cached.slot_index) if service else EMPTY_PLAN
@@ -250,6 +260,7 @@ STEPS = (
     Step(service=_finish_moves, applies_to=_is_changing),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
     Step(service=_rolling_update, applies_to=_is_rolling),
+    Step(service=_finish_pulls, applies_to=_is_pulling, volatile=_is_pulling),
     Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # the update may have ended an attempt
     Step(service=_hand_over, applies_to=_has_kept_tasks, volatile=_has_kept_tasks),

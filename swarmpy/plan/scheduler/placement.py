@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Set
 from heapq import nsmallest
-from itertools import islice
+from itertools import islice, takewhile
 from operator import attrgetter
 
 import msgspec
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Task, TaskStatus
+from swarmpy.model.objects import PULLED_ON_LABEL, Task, TaskStatus
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_usable
@@ -206,8 +206,9 @@ class SchedulingPass:
         changes: list[Put] = []
         self._pending_tasks.explain_at.pop(group, None)
         if self._node_set.fits(task_group.fit_key) is not False:
+            changes += islice(self._follow_pulls(group, task_group), self._budget)
             # Each task is accounted on its node before the next node is chosen.
-            tasks = islice(self._in_order(task_group), self._budget)
+            tasks = islice(self._in_order(task_group), self._budget - len(changes))
             for task, info in zip(tasks, self._ranked_nodes(group, task_group), strict=False):
                 changes.append(self._assign(task, info, task_group.requirements, MESSAGE_ASSIGNED))
             self._placed.setdefault(group[0], []).extend(changes)
@@ -217,6 +218,13 @@ class SchedulingPass:
             )  # cached results requeue the group, even if this plan records no reason
             self._pending_tasks.group_queues.unexplained.put(group)
         return changes
+
+    def _follow_pulls(self, group: GroupKey, task_group: TaskGroup) -> Iterator[Put]:
+        """Assign the replacements that fit the node to which their image was pulled."""
+        for task in list(takewhile(attrgetter("replaces"), self._in_order(task_group))):
+            rank = self._node_set.ranks.get(task.labels.get(PULLED_ON_LABEL, ""))
+            if rank is not None and (info := next(self._ranked_nodes(group, task_group, 1 << rank), None)):
+                yield self._assign(task, info, task_group.requirements, MESSAGE_ASSIGNED)
 
     def _in_order(self, task_group: TaskGroup) -> Iterator[Task]:
         """Yield the tasks in order. Replacements for tasks on lost nodes follow the other replacements,

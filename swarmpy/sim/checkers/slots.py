@@ -146,6 +146,8 @@ class SlotChecker(Checker):
         if task is None:
             yield "no-stray", f"container {container.name} started on {machine} but belongs to no task"
             return
+        if task.only_pulls:
+            yield "no-stray", f"task {task.name} started on {machine}, but should only pull its image"
         for other, other_machine in running:
             other_task = self.tasks.get(other.labels.get(TASK_LABEL, ""))
             if other_task is None or slot_key(other_task) != slot_key(task):

@@ -199,7 +199,8 @@ class UpdateChecker:
                  and task.desired <= TaskState.RUNNING and not _is_waiting_for_node(state, task)
                  and not self._is_stranded(old, state, task)}  # fmt: skip
         done = {slot_key(self._tasks[key]) for key in created_tasks
-                if self._tasks[key].status.state >= TaskState.RUNNING or key not in state.tasks}  # fmt: skip
+                if self._tasks[key].status.state >= TaskState.RUNNING
+                or (key not in state.tasks and not self._tasks[key].only_pulls)}  # fmt: skip
         return len(started - done)
 
     def _is_stranded(self, old: ClusterState, new: ClusterState, task: Task) -> bool:
@@ -251,6 +252,7 @@ class UpdateChecker:
             updated = previous is not None and previous.spec_version != task.spec_version
             if (
                 updated
+                and (not task.only_pulls or task.status.state in TERMINAL)  # else the real task decides
                 and task.created_at >= status.started_at
                 and (known is None or task.created_at < known.created_at)
             ):
@@ -312,7 +314,7 @@ def _is_blocked_by(task: Task, old: Task) -> bool:
     """Whether `task` fell back to stop-first, and needs something that `old` can hold on its node."""
     needs = task_requirements(task)
     exclusive = needs.ports or needs.max_replicas or needs.cpus or needs.memory or needs.generic
-    return task.replaces == old.id and stop_first.LABEL in task.labels and bool(exclusive)
+    return task.replaces == old.id and stop_first.LABEL in task.labels and bool(exclusive or task.only_pulls)
 
 
 def check_start_first(

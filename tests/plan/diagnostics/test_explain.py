@@ -185,6 +185,7 @@ def test_waiting_for_the_old_task_and_the_update():
     key = stage.create(spec("web", 2))
     stage.run_agents()
     stage.update(key, spec("web", 2, image="app:2"))
+    stage.pull_images()
     told = explain(stage.state, "web")
     assert told.notes == (
         "update in progress: 1 slots remaining, 1 updating, 0 in the 0 s delay (1 at a time, stop-first)",
@@ -263,6 +264,7 @@ def test_progress():
     stage.run_agents()
     assert compute_progress(stage.state, stage.state.services[key]).converged
     stage.update(key, spec("web", 2, image="app:2"))
+    stage.pull_images()
     seen = compute_progress(stage.state, stage.state.services[key])
     assert (seen.running, seen.current, seen.converged) == (1, 0, False)
     stage.run_agents()

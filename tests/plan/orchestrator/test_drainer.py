@@ -71,7 +71,10 @@ def run_to_the_end(stage, key):
         serving.append(len(stage.running(key)))
         in_flight.append(len(waiting))
         stop_old_tasks(stage)
-        stage.report(waiting[0], TaskState.RUNNING)
+        if any(task.only_pulls for task in waiting):
+            stage.pull_images()
+        else:
+            stage.report(waiting[0], TaskState.RUNNING)
     return min(serving), max(in_flight)
 
 

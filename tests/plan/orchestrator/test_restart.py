@@ -181,6 +181,8 @@ def test_stop_timeout_is_one_minute():
     stage, key = started(spec("web", 1))
     stage.now += SECOND
     stage.update(key, spec("web", 1, image="app:2"))
+    stage.advance(1)
+    stage.pull_images()
     assert stage.plan().wake_at == stage.now + 60 * SECOND
     stage.advance(59)
     assert stage.live(key)[0].desired == TaskState.READY
@@ -205,6 +207,8 @@ def test_stop_timeout_includes_drain_time(labels, drain):
     stage.run_agents()
     stage.now += SECOND
     stage.update(key, spec("web", image="app:2", template=networks, Labels=labels))
+    stage.advance(1)
+    stage.pull_images()
     [new] = stage.live(key)
     [told] = [task for task in explain(stage.state, "web").tasks if task.id == new.id]
     assert any(f"(at most {60 + 10 + drain} s)" in wait for wait in told.waits)

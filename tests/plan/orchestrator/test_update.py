@@ -61,6 +61,7 @@ def test_stop_first_starts_the_new_task_only_when_the_old_one_stopped():
     stage, key, text = updating(1, Parallelism=1)
     [old] = stage.running(key)
     stage.update(key, text)
+    stage.pull_images()
     [new] = stage.live(key)
     assert (new.desired, new.replaces, new.status.state) == (TaskState.READY, old.id, TaskState.ASSIGNED)
     assert stage.state.tasks[old.id].desired == TaskState.SHUTDOWN
@@ -278,6 +279,7 @@ def test_attempt_from_earlier_update_is_ignored():
 def test_paused_update_does_not_proceed():
     stage, key, text = updating(2, Parallelism=1)
     stage.update(key, text)
+    stage.pull_images()
     present = stage.state.services[key]
     paused = msgspec.structs.replace(present.update, state="paused", message="update paused")
     stage.put(Put(msgspec.structs.replace(present, update=paused)))
@@ -382,6 +384,7 @@ def test_reused_version_is_paced_by_its_new_tasks():
     key = stage.create(spec("web", 3, UpdateConfig=config, RollbackConfig=config))
     stage.run_agents()
     stage.update(key, spec("web", 3, image="app:2", UpdateConfig=config, RollbackConfig=config))
+    stage.pull_images()
     [first] = [task for task in stage.live(key) if task.replaces]
     rolled_back(stage, key)
     [between] = [task for task in stage.live(key) if task.replaces]

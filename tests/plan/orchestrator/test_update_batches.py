@@ -78,6 +78,6 @@ def test_no_more_slots_are_updated_than_can_be_committed(monkeypatch: pytest.Mon
     planner = Planner(10)
     while (decided := planner.plan(stage.now, stage.state)).changes:
         stage.put(*decided.changes)
-    assert [task.view.container.image for task in stage.live(key)] == ["app:2"] * 100
+    assert [task.view.container.image for task in stage.live(key) if task.replaces] == ["app:2"] * 100
     assert len(made) <= 110
     assert decided.wake_at is None or decided.wake_at > stage.now

@@ -78,15 +78,16 @@ def test_released_capacity_goes_to_the_same_slot() -> None:
     assert images(stage, key) == ["app:2"] * 4
 
 
-def test_unschedulable_version_takes_down_only_one_slot() -> None:
+@pytest.mark.parametrize(("image", "left"), [("app:1", 7), ("app:2", 8)])
+def test_unschedulable_version_takes_down_at_most_one_slot(image: str, left: int) -> None:
     """This holds even if a node is lost during the update."""
     stage = PlanHarness(*map(make_node, NAMES))
     key = stage.create(spec("web", 8))
     stage.run_agents()
     nowhere = {"Placement": {"Constraints": ["node.labels.disk==none"]}}
-    stage.update(key, spec("web", 8, image="app:2", template=nowhere))
+    stage.update(key, spec("web", 8, image=image, template=nowhere))
     stage.run_agents()
-    assert len(stage.running(key)) == 7
+    assert len(stage.running(key)) == left
     stage.set_node("w1", state=NodeState.DOWN)
     run_for(stage, 60)
     assert len(stage.running(key)) >= 5
