@@ -57,6 +57,13 @@ def canonical_name(reference: str) -> str:
     return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
 
 
+def registry_of(reference: str) -> str:
+    """Return the host of a reference's registry, or "" for Docker Hub."""
+    first, slash, _ = canonical_name(reference).partition("/")
+    is_host = first == "localhost" or first != first.lower() or "." in first or ":" in first
+    return first if slash and is_host else ""
+
+
 def pinned_id(reference: str) -> str:
     """Return the hexadecimal SHA-256 digest of a reference, or "" if it has none."""
     digest = reference.partition("@")[2]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -15,12 +16,16 @@ from swarmpy.model.images import (
     pinned_id,
     pushed_id,
     pushed_variants,
+    registry_of,
 )
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import ADOPTED_LABEL, Image, Variant
 from swarmpy.model.specs import service_view
 from swarmpy.plan import features
 from swarmpy.state.snapshot import ClusterState
+
+_IMAGE_ID = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})(?::latest)?(?:@sha256:\1[0-9a-f]*)?")
+"""An ID as `image ls` prints it. Clients take it for a name, so they add a tag and pin it."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -39,6 +44,27 @@ def find(state: ClusterState, reference: str) -> Image | None:
         return state.images.get(pinned_id(reference))
     name = canonical_name(reference)
     return next((image for image in state.images.rows.values() if name in image.tags), None)
+
+
+def find_by_id(state: ClusterState, reference: str) -> Image | None:
+    """Return the only pushed image whose ID begins with `reference`, unless an image has that as a name."""
+    match = _IMAGE_ID.fullmatch(reference)
+    if match is None or find(state, canonical_name(reference)) is not None:
+        return None
+    found = [image for image in state.images if image.id.startswith(match[1])]
+    return found[0] if len(found) == 1 else None
+
+
+def stored_auth(state: ClusterState, service_id: str, reference: str) -> str:
+    """Return the service's registry credentials if they are for the registry of `reference`, or ""."""
+    if (service := state.services.get(service_id)) is None:
+        return ""
+    latest = service.requested
+    return (
+        latest.auth
+        if registry_of(latest.view.task_template.container.image) == registry_of(reference)
+        else ""
+    )
 
 
 def variants(image: Image) -> tuple[Variant, ...]:

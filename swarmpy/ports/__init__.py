@@ -41,6 +41,7 @@ from swarmpy.ports.cluster import (
 )
 from swarmpy.ports.engine import (
     ContainerPorts,
+    DownloadError,
     Engine,
     EngineError,
     EngineEvent,
@@ -117,6 +118,7 @@ __all__ = [
     "DnsAnswer",
     "DnsQuery",
     "DnsServers",
+    "DownloadError",
     "Driver",
     "EndpointHandler",
     "EndpointRequest",

@@ -28,6 +28,10 @@ class NameConflictError(EngineError):
         super().__init__(message, conflict=True)
 
 
+class DownloadError(EngineError):
+    """A pull failed although the registry has the image, so a local image with that tag may be outdated."""
+
+
 class EngineUnavailableError(EngineError):
     """The Engine is not responding."""
 

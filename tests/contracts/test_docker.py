@@ -30,6 +30,7 @@ from swarmpy.adapters.docker.decoding import (
 from swarmpy.adapters.docker.engine import LOG_FRAMES_PER_YIELD
 from swarmpy.agent.description import describe_node
 from swarmpy.ports import (
+    DownloadError,
     EngineError,
     EngineUnavailableError,
     LogFrame,
@@ -125,6 +126,22 @@ async def test_registry_error_names_the_image(scripted: Callable[[bytes], Docker
     with pytest.raises(EngineError, match=r"^cannot pull web:1: toomanyrequests: slow down$") as refused:
         await engine.pull("web:1")
     assert not isinstance(refused.value, EngineUnavailableError)
+
+
+@pytest.mark.parametrize(
+    ("lines", "offered"),
+    [
+        (b'{"status":"Pulling from web","id":"1"}\r\n{"error":"unexpected EOF"}\r\n', True),
+        (b'{"error":"write /var/lib/docker/tmp/a: no space left on device"}\r\n', True),
+        (b'{"error":"manifest unknown"}\r\n', False),
+    ],
+)
+async def test_a_failed_download_differs_from_a_failed_lookup(
+    scripted: Callable[[bytes], DockerEngine], lines: bytes, offered: bool
+) -> None:
+    with pytest.raises(EngineError) as refused:
+        await scripted(chunked(lines)).pull("web:1")
+    assert isinstance(refused.value, DownloadError) == offered
 
 
 async def test_overlapping_networks_are_reported(scripted: Callable[[bytes], DockerEngine]) -> None:

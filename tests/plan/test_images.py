@@ -197,3 +197,23 @@ def test_another_spelling_of_the_image_restarts_nothing(prefix: str, image: str)
         tasks = cluster.tasks("s")
         cluster.change(second)
         assert (cluster.container.image, cluster.tasks("s")) == (first, tasks)
+
+
+@pytest.mark.parametrize(
+    "reference", [A[:12], f"sha256:{A}", f"{A}:latest", f"{A[:12]}:latest", f"{A[:12]}:latest@sha256:{A}"]
+)
+def test_an_id_selects_an_image_that_has_lost_its_name(reference: str) -> None:
+    cluster = Cluster()
+    cluster.push(A)
+    cluster.push(B)
+    cluster.run("app")
+    cluster.change(reference)
+    assert (cluster.container.image, pushed_id(cluster.container)) == (f"app:latest@sha256:{A}", A)
+
+
+def test_a_name_comes_before_an_id() -> None:
+    cluster = Cluster()
+    cluster.push(A)
+    cluster.push(B, A[:12])
+    cluster.run(A[:12])
+    assert pushed_id(cluster.container) == B

@@ -28,6 +28,7 @@ from swarmpy.adapters.docker.usage import counters_from_stats
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import (
     ContainerPorts,
+    DownloadError,
     EngineError,
     EngineEvent,
     EngineUnavailableError,
@@ -39,6 +40,8 @@ from swarmpy.ports import (
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
+
+_NO_SPACE = "no space left on device"
 
 EVENT_ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
@@ -150,19 +153,25 @@ class DockerEngine:
         except EngineUnavailableError:
             raise
         except EngineError as error:
-            if name in str(error):
-                raise
-            raise EngineError(f"cannot pull {image}: {error}", missing=error.missing) from error
+            kind = (
+                DownloadError if isinstance(error, DownloadError) or _NO_SPACE in str(error) else EngineError
+            )
+            message = str(error) if name in str(error) else f"cannot pull {image}: {error}"
+            raise kind(message, missing=error.missing) from error
 
     async def _pull(self, query: Mapping[str, str], auth: str) -> None:
         headers = {"X-Registry-Auth": auth} if auth else {}
+        found = False  # the Engine reports a layer's progress, or the tag's, only once it has the manifest
         async with self.client.stream("POST", "/images/create", query=query, headers=headers) as response:
             async for line in split_lines(response.content.iter_any()):
                 progress = parse_json_line(line) if line.strip() else {}
                 if "errorDetail" in progress or "error" in progress:  # "error" is deprecated
                     detail = progress.get("errorDetail")
                     message = detail.get("message") if isinstance(detail, dict) else None
-                    raise EngineError(str(message or progress.get("error") or detail))
+                    raise (DownloadError if found else EngineError)(
+                        str(message or progress.get("error") or detail)
+                    )
+                found = found or "id" in progress
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:
         """Create a container. Raise `NameConflictError` if the name is taken, or `EngineError` for other

@@ -7,7 +7,7 @@ import logging
 from dataclasses import dataclass
 
 from swarmpy.agent.limiter import ConcurrencyLimiter
-from swarmpy.ports import Engine, EngineError, EngineUnavailableError
+from swarmpy.ports import DownloadError, Engine, EngineError, EngineUnavailableError
 
 logger = logging.getLogger(__name__)
 
@@ -53,12 +53,12 @@ class ImagePuller:
                 del self._queues[image, auth]
 
     async def _pull(self, image: str, auth: str) -> None:
-        """Pull as Docker does: skip a pinned image that is present, and fall back to a local image."""
+        """Skip a pinned image that is present. A local image stands in only if no registry offers one."""
         if "@sha256:" in image and await self._engine.has_image(image):
             return
         try:
             await self._engine.pull(image, auth)
-        except EngineUnavailableError:
+        except (EngineUnavailableError, DownloadError):
             raise
         except EngineError as error:
             if not await self._engine.has_image(image):

@@ -17,7 +17,7 @@ GET_TIMEOUT = 120.0
 
 
 async def forward_to_engine(
-    context: ApiContext, request: web.Request, data: bytes = b"", path: str = ""
+    context: ApiContext, request: web.Request, data: bytes = b"", path: str = "", registry_auth: str = ""
 ) -> EngineResponse:
     """Forward the request with body `data`, to `path` if given. Raises HttpError 503 if the Engine is down.
 
@@ -25,6 +25,8 @@ async def forward_to_engine(
     volumes.
     """
     headers = {name: request.headers[name] for name in _FORWARDED_HEADERS if name in request.headers}
+    if registry_auth:
+        headers["X-Registry-Auth"] = registry_auth
     pending = asyncio.ensure_future(
         context.engine.request(
             request.method, path or request.raw_path, body=data, headers=headers, timeout=None

@@ -26,6 +26,7 @@ from swarmpy.plan import features, images
 from swarmpy.plan.admission.images import checked_name
 
 CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
+"""Tells the CLI that an image is a pushed one. A registry answers with the type of a manifest."""
 
 
 class ImagesApi:
@@ -45,17 +46,25 @@ class ImagesApi:
         ]
 
     async def resolve(self, request: web.Request) -> web.Response:
-        """Answer for a pushed image with its ID, which clients then pin. The Engine looks up any other."""
-        image, state = None, None
+        """Answer for a pushed image with its ID, which clients then pin. The Engine looks up any other.
+
+        ?registry=1 ignores pushed images. Without credentials, ?service=ID uses that service's.
+        """
+        image, state, name, auth = None, None, request.match_info["name"], ""
         if (control := self._context.local.control) is not None:
             try:
                 state = await control.read_state()
             except ClusterError:  # a registry may have another image under a pushed name
                 state = await control.wait_changed(-1)
-            image = images.find(state, request.match_info["name"])
+            if not strict_flag(request, "registry"):
+                image = images.find(state, name) or images.find_by_id(state, name)
+            if not request.headers.get("X-Registry-Auth"):
+                auth = images.stored_auth(state, request.query.get("service", ""), name)
         if image is None:
             path = await self._context.engine_path(request)
-            response = to_response(await forward_to_engine(self._context, request, path=path))
+            response = to_response(
+                await forward_to_engine(self._context, request, path=path, registry_auth=auth)
+            )
             if response.status == 200 and state is not None and images.knows_platforms(state):
                 _keep_arm_off_x86(response)
             return response

@@ -91,13 +91,18 @@ def _untag(image: Image, name: str) -> Put:
 def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
     """Pin a normalised spec to the pushed image that it names, and set or remove the label that says so.
 
-    `previous` is the service's image before an update. If that stays the same, it is not looked up by name,
-    so scaling a service never changes what it runs. It also keeps its spelling, because clients differ in
-    whether they send Docker Hub's prefixes. Raises InvalidArgument.
+    An image ID is replaced with the image's name. `previous` is the service's image before an update. If that
+    stays the same, it is not looked up by name, so scaling a service never changes what it runs. It also
+    keeps its spelling, because clients differ in whether they send Docker Hub's prefixes. Raises
+    InvalidArgument.
     """
     task = spec["TaskTemplate"]
     container = task.get("ContainerSpec") or {}
     reference, labels = container.get("Image") or "", container.get("Labels") or {}
+    by_name = "@" not in reference
+    if reference != previous and (identified := images.find_by_id(state, reference)):
+        same = identified.id == pinned_id(previous)
+        reference = container["Image"] = previous if same else f"{identified.name}@{identified.digest}"
     if previous and short_image(reference) == short_image(previous):
         reference = container["Image"] = previous
     image = images.find(state, reference) if "@" in reference or reference != previous else None
@@ -121,7 +126,7 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
         container["Image"] = f"{canonical_name(reference)}@{image.digest}"
     placement = task.get("Placement") or {}
     vague = not all(one.get("Architecture") for one in placement.get("Platforms") or [{}])
-    if "@" not in reference or (vague and (image.variants or image.architecture == "arm")):
+    if by_name or (vague and (image.variants or image.architecture == "arm")):
         task["Placement"] = {**placement, "Platforms": _platforms(state, image)}
 
 

@@ -22,6 +22,7 @@ KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
+    **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`
 }
 """Whether each label of a spec belongs on the service or on its container."""
 MAX_WARNINGS = 10

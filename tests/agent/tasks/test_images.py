@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from swarmpy.agent.tasks.images import MAX_CONCURRENT_PULLS
-from swarmpy.ports import EngineError
+from swarmpy.ports import DownloadError, EngineError
 from tests.agent.rig import AgentRig, make_task
 
 KEYS = [f"t{number:02}" for number in range(20)]
@@ -60,5 +62,23 @@ def test_cancelled_pull_does_not_block_other_tasks() -> None:
         await rig.wait_until(lambda: rig.in_flight.get("pull"))
         await rig.leader.unassign(*KEYS[:5])
         await rig.wait_until(lambda: rig.running() == set(KEYS[5:]))
+
+    rig.run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("error", "state"), [(EngineError("no such host"), "running"), (DownloadError("disk full"), "rejected")]
+)
+def test_a_local_image_stands_in_only_if_no_registry_offers_one(error: EngineError, state: str) -> None:
+    rig = AgentRig()
+
+    async def scenario() -> None:
+        await rig.boot()
+        await rig.leader.assign(make_task("first"))
+        await rig.wait_for_state("first", "running")
+        rig.before_call = lambda name: error if name == "pull" else None
+        await rig.leader.assign(make_task("second"))
+        await rig.wait_until(lambda: rig.leader.state("second") in ("running", "rejected"))
+        assert rig.leader.state("second") == state
 
     rig.run(scenario)

@@ -89,6 +89,7 @@ def update(parsed: ParsedArgs) -> int:
             auth,
             query_registry=not parsed.get_bool("no-resolve-image"),
             previous=old_image,
+            service_id=service["ID"],
         )
     waits = not parsed.get_bool("detach")
     watched = [service["ID"]] if waits and publishes_ports(service["Spec"]) else []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarmpy import compose
@@ -14,6 +15,10 @@ from swarmpy.compose import build as sections
 from swarmpy.model import platforms
 
 PUSHED_LABEL = "io.swarmpy.image"
+BUILT_LABEL = "io.swarmpy.built"
+"""Service label: the ID of the image that its stack built. Other stacks may build under the same name."""
+REGISTRY_LABEL = "io.swarmpy.built-over"
+"""Service label: the digest that the name had in its registry at that time, if it had one."""
 Built = dict[str, list[str]]
 """By NAME:TAG, the names of its platforms in the Engine if it has several."""
 Pins = dict[str, tuple[str, Any]]
@@ -65,8 +70,120 @@ def mark_pushed(services: list[dict[str, Any]], names: Built) -> None:
             container["Labels"] = {**container.get("Labels", {}), PUSHED_LABEL: "pushed"}
 
 
-def check_pushed(client: Client, project: compose.Project, name: str) -> None:
-    """For a deployment without --build, report each `build` section whose image was never pushed.
+@dataclass(slots=True)
+class OwnBuilds:
+    """What the names that a stack has built mean to it. A name is the stack's own build until the stack
+    builds again, or its registry gets a new image.
+    """
+
+    client: Client
+    existing: list[dict[str, Any]]
+    """The stack's deployed services."""
+    auth: dict[str, str]
+    """Registry credentials by service name."""
+    superseded: list[str] = field(default_factory=list)
+    """The names that mean their registry's image again."""
+
+    def record(self, services: list[dict[str, Any]], pins: Pins) -> None:
+        """Label the services that run the images `pins`, which have just been built."""
+        earlier = self._earlier()
+        for name, (image, _) in pins.items():
+            labels = {BUILT_LABEL: _digest(image)}
+            if found := self._in_registry(name, services):
+                labels[REGISTRY_LABEL] = _digest(found[0])
+            elif name in earlier:
+                labels = _own_labels(earlier[name]) | labels
+            for spec in _running(services, name):
+                spec["Labels"] = {**spec.get("Labels", {}), **labels}
+
+    def reuse(self, services: list[dict[str, Any]], buildable: set[str], *, ask_registry: bool) -> Pins:
+        """For a deployment without --build, return the images of the names that the stack built earlier.
+        `buildable` has the names that the file can still build.
+        """
+        pins: Pins = {}
+        for name, old in self._earlier().items():
+            if not (users := _running(services, name)):
+                continue
+            found = self._in_registry(name, services) if ask_registry else None
+            if found and _digest(found[0]) != old["Labels"].get(REGISTRY_LABEL):
+                warn(f"Warning: the registry has a new {name}, which replaces the image that the stack built")
+                self.superseded.append(name)
+                pins[name] = found
+            elif name in buildable:
+                pins[name] = _image(old), (old["TaskTemplate"].get("Placement") or {}).get("Platforms")
+                for spec in users:
+                    spec["Labels"] = {**spec.get("Labels", {}), **_own_labels(old)}
+                self._explain_kept(name, _image(old), unanswered=ask_registry and not found)
+        return pins
+
+    def release_names(self) -> None:
+        """Untag the superseded names, which would otherwise hide the registry from the next deployment."""
+        for name in self.superseded:
+            if _pushed_id(self.client, name):
+                self.client.call("POST", f"{IMAGES}/untag", query={"name": name})
+
+    def _explain_kept(self, name: str, image: str, *, unanswered: bool) -> None:
+        if (latest := _pushed_id(self.client, name)) not in ("", _digest(image)):
+            warn(
+                f"Warning: the stack keeps its own build of {name}, although {latest[7:19]} was pushed under "
+                "that name since: deploy with --build, or choose it with 'swarmpy service update --image'"
+            )
+        elif unanswered and image_registry.may_be_in_registry(name):
+            warn(f"Warning: cannot look up {name} in its registry: the stack keeps its own build")
+
+    def _earlier(self) -> dict[str, dict[str, Any]]:
+        """Return a deployed spec for each name whose build the stack still runs."""
+        specs = (item["Spec"] for item in self.existing)
+        return {
+            _name(spec): spec
+            for spec in specs
+            if spec.get("Labels", {}).get(BUILT_LABEL) == _digest(_image(spec))
+        }
+
+    def _in_registry(self, name: str, services: list[dict[str, Any]]) -> image_registry.Pin | None:
+        auth = next((self.auth.get(spec["Name"], "") for spec in _running(services, name)), "")
+        service_id = next((item["ID"] for item in self.existing if _name(item["Spec"]) == name), "")
+        return image_registry.lookup_in_registry(self.client.host, name, auth, service_id)
+
+
+def buildable(project: compose.Project, name: str) -> set[str]:
+    """Return the NAME:TAG of each image that the file has a `build` section for."""
+    services = project.model["services"].items()
+    return {
+        image_registry.with_default_tag(sections.image_name(key, item, name))
+        for key, item in services
+        if "build" in item
+    }
+
+
+def _image(spec: dict[str, Any]) -> str:
+    return str(spec["TaskTemplate"].get("ContainerSpec", {}).get("Image", ""))
+
+
+def _name(spec: dict[str, Any]) -> str:
+    return image_registry.with_default_tag(_image(spec).partition("@")[0])
+
+
+def _digest(image: str) -> str:
+    return image.partition("@")[2]
+
+
+def _running(services: list[dict[str, Any]], name: str) -> list[dict[str, Any]]:
+    return [spec for spec in services if image_registry.with_default_tag(_image(spec)) == name]
+
+
+def _own_labels(spec: dict[str, Any]) -> dict[str, str]:
+    return {key: value for key, value in spec["Labels"].items() if key in (BUILT_LABEL, REGISTRY_LABEL)}
+
+
+def _pushed_id(client: Client, name: str) -> str:
+    return next(
+        (image["id"] for image in client.get(IMAGES, local="1")["images"] if name in image["tags"]), ""
+    )
+
+
+def check_pushed(client: Client, project: compose.Project, name: str, known: Pins) -> None:
+    """Without --build, report each `build` section whose image is neither pushed nor `known`.
 
     That is an error if the service has no `image`, because the generated name is in no registry.
     """
@@ -78,7 +195,7 @@ def check_pushed(client: Client, project: compose.Project, name: str) -> None:
     )
     for key, service in services.items():
         image = image_registry.with_default_tag(sections.image_name(key, service, name))
-        if image in pushed:
+        if image in pushed or image in known:
             continue
         if not service.get("image"):
             raise CommandError(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -79,10 +79,16 @@ def deploy(parsed: ParsedArgs) -> int:
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _explain_updates(stack, name, deployed)
-    _pin_images(client.host, stack.services, deployed, auth, resolve, built)
+    own = built_images.OwnBuilds(client, existing, auth)
+    reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
+    ids_by_name = {item["Spec"]["Name"]: item["ID"] for item in existing}
+    _pin_images(
+        client.host, stack.services, deployed, auth, resolve, built={*built, *reused}, ids=ids_by_name
+    )
+    _apply_pins(stack.services, reused)
     request = _request(project, name, stack, auth, parsed)
     if built:
-        _push(client, name, stack, request, built, parsed)
+        _push(own, name, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
     if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
         _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
@@ -93,6 +99,7 @@ def deploy(parsed: ParsedArgs) -> int:
     if parsed.get_bool("plan"):
         report.print_plan(steps)
         return 0
+    own.release_names()
     report.print_steps(steps)
     report.print_outcome(name, steps)
     if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
@@ -118,14 +125,21 @@ def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec])
 def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
     """With --build, build the images and return their names."""
     if not parsed.get_bool("build"):
-        built_images.check_pushed(client, project, name)
         return {}
     list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
     return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
 
 
+def _reuse_builds(
+    own: built_images.OwnBuilds, project: compose.Project, name: str, stack: compose.Stack, resolve: str
+) -> built_images.Pins:
+    pins = own.reuse(stack.services, built_images.buildable(project, name), ask_registry=resolve == "always")
+    built_images.check_pushed(own.client, project, name, pins)
+    return pins
+
+
 def _push(
-    client: Client,
+    own: built_images.OwnBuilds,
     name: str,
     stack: compose.Stack,
     request: dict[str, Any],
@@ -133,12 +147,17 @@ def _push(
     parsed: ParsedArgs,
 ) -> None:
     """Push the built images and pin their services. With --plan, nothing is pushed."""
-    plan = parsed.get_bool("plan")
+    client, plan = own.client, parsed.get_bool("plan")
     if not plan:
         _send_deploy(client, name, stack, request, plan=True)  # an invalid stack must not move names
         built_images.mark_pushed(stack.services, built)
     pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
-    for spec in stack.services:
+    own.record(stack.services, pins)
+    _apply_pins(stack.services, pins)
+
+
+def _apply_pins(services: list[Spec], pins: built_images.Pins) -> None:
+    for spec in services:
         if pin := pins.get(image_registry.with_default_tag(_container_spec(spec)["Image"])):
             _pin_image(spec, *pin)
 
@@ -248,12 +267,15 @@ def _pin_images(
     deployed: dict[str, Spec],
     auth: dict[str, str],
     resolve: str,
+    *,
     built: Collection[str] = (),
+    ids: Mapping[str, str] | None = None,
 ) -> None:
     """Pin each service's image digest and platforms.
 
     An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
-    registry outage restarts nothing. The `built` images are left to `_push`.
+    registry outage restarts nothing. The `built` images are left to the caller. `ids` has the IDs of the
+    deployed services by name, whose stored credentials serve where `auth` has none.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
     kept: set[str] = set()
@@ -279,8 +301,14 @@ def _pin_images(
             lookups.setdefault(
                 (image_registry.with_default_tag(image), auth.get(spec["Name"], "")), []
             ).append(spec)
+
+    def look_up(key: tuple[str, str]) -> image_registry.Pin | None:
+        lenders = dict.fromkeys((ids or {}).get(spec["Name"], "") for spec in lookups[key] if not key[1])
+        answers = (image_registry.lookup_digest(Client(host), *key, lender) for lender in lenders or [""])
+        return next(filter(None, answers), None)
+
     with ThreadPoolExecutor(MAX_CONCURRENT_LOOKUPS) as pool:
-        results = list(pool.map(lambda key: image_registry.lookup_digest(Client(host), *key), lookups))
+        results = list(pool.map(look_up, lookups))
     for ((image, _), specs), resolved in zip(lookups.items(), results, strict=True):
         if resolved is None:
             warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
