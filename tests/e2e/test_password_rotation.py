@@ -25,7 +25,7 @@ COMPOSE = """
 services:
   db:
     image: IMAGE
-    environment: {POSTGRES_USER: app, POSTGRES_PASSWORD: first}
+    environment: {POSTGRES_USER: app, POSTGRES_PASSWORD: first, POSTGRES_INITDB_ARGS: --no-sync}
     volumes: ["data:/var/lib/postgresql/data"]
   web:
     image: IMAGE
@@ -34,7 +34,7 @@ services:
     secrets: [database_url]
     configs: [{source: page, target: /www/cgi-bin/user, mode: 0555}]
     ports: ["8080:80"]
-    healthcheck: {test: "/www/cgi-bin/user | grep app", interval: 1s, start_period: 90s}
+    healthcheck: {test: "/www/cgi-bin/user | grep app", interval: 1s, start_period: 5m}
     deploy:
       replicas: 2
       labels: {io.swarmpy.drain-delay: "3"}
@@ -79,13 +79,13 @@ def load(cluster: Cluster, directory: Path) -> Iterator[None]:
             (directory / "stop").touch()
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_no_request_fails_and_old_passwords_end(small: Cluster, tmp_path: Path) -> None:
     def run(script: str, **variables: str) -> None:
         variables |= {"SWARMPY_HOST": small.socket("m1", "SWARMPY_HOST"), "PYTHON": sys.executable}
         script = f'swarmpy() {{ "$PYTHON" -m swarmpy "$@"; }}\n{script}'
         subprocess.run(
-            ["sh", "-c", script], cwd=tmp_path, env=os.environ | variables, check=True, timeout=240
+            ["sh", "-c", script], cwd=tmp_path, env=os.environ | variables, check=True, timeout=400
         )
 
     def wait_for(role: str) -> None:

@@ -28,8 +28,8 @@ def _updates_at_once() -> list[Patch]:
 def _start_first_stops() -> list[Patch]:
     renew = update._update_slot
 
-    def mutated(now: int, state: Any, service: Any, slot: Any, order: str) -> Any:
-        changes = renew(now, state, service, slot, order)
+    def mutated(now: int, state: Any, service: Any, slot: Any, order: str, *, pulls: Any) -> Any:
+        changes = renew(now, state, service, slot, order, pulls=pulls)
         ended = [Put(retire(item, now), "too early") for item in slot.live] if changes else []
         return [*ended, *changes]
 

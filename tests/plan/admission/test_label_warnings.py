@@ -37,7 +37,13 @@ def test_the_known_labels_are_those_of_the_reference():
     text = (Path(__file__).parents[3] / "docs/reference/daemon.md").read_text()
     rows = re.findall(r"^\| `(io\.swarmpy\.[a-z-]+)` \| (?!A |The )(\w+)", text, re.MULTILINE)
     documented = {label: "container" if place == "Container" else "service" for label, place in rows}
+    automatic = {
+        "image": "container",
+        "image.platforms": "container",
+        "built": "service",
+        "built-over": "service",
+    }
     assert (
-        documented | dict.fromkeys(("io.swarmpy.image", "io.swarmpy.image.platforms"), "container")
+        documented | {f"io.swarmpy.{name}": place for name, place in automatic.items()}
         == label_warnings.KNOWN
     )
