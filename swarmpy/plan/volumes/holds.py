@@ -43,7 +43,9 @@ def plan(now: int, state: ClusterState) -> Plan:
             siblings = (state.task_map_of(service.id) or {}).values()
             slot = build_slot(task.slot_key, [item for item in siblings if item.slot_key == task.slot_key])
             # The replacement comes first: if only a part of the plan is committed, the slot stays occupied.
-            if task is slot.live[-1] and all(item.id in stopping for item in slot.live):
+            live = [item for item in slot.live if not item.only_pulls]
+            if task is live[-1] and all(item.id in stopping for item in live):
+                changes += [Delete("task", item.id, cause) for item in slot.live if item.only_pulls]
                 changes.append(Put(_replacement(now, state, service, slot, task), cause))
         changes.append(Put(retire(task, now), cause))
     return Plan(tuple(changes), earliest(expiries))

@@ -302,6 +302,9 @@ def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> 
     before, current = old.tasks.get(task.replaces), new.tasks.get(task.replaces)
     if before is None or current is None:
         return False  # only terminated tasks are deleted
+    pulls = (item for item in old.tasks_of(task.service_id) if item.only_pulls and item.id not in new.tasks)
+    if any((pull.replaces, pull.spec_version) == (task.replaces, task.spec_version) for pull in pulls):
+        return False  # the slot was in flight already
     node = new.nodes.get(before.node_id)
     cancelled = current.status.state is TaskState.SHUTDOWN and before.status.state < TaskState.ASSIGNED
     return (before.spec_version != task.spec_version and before.desired == TaskState.RUNNING
