@@ -108,7 +108,8 @@ class _Waits:
         """Return whether the task is due to start and has been without a node for too long. A short wait is
         normal, for example while nodes reconnect to a new leader.
         """
-        unplaced = task.status.state < TaskState.ASSIGNED and task.desired == TaskState.RUNNING
+        is_due = task.desired == TaskState.RUNNING or task.only_pulls
+        unplaced = task.status.state < TaskState.ASSIGNED and is_due
         return unplaced and self.tick > max(task.created_at, task.updated_at) + self._placement_timeout
 
     def is_busy(self, slot: Slot) -> bool:

@@ -121,3 +121,12 @@ def test_an_update_still_spreads_to_an_empty_node():
 def test_no_pull_task_while_an_older_manager_could_start_it():
     stage, key = updating(level=1)
     assert [task.only_pulls for task in stage.live(key)] == [False]
+
+
+def test_a_pull_that_finds_no_node_does_not_hold_up_a_drain():
+    stage, key = updating()
+    stage.update(key, web("app:3", template={"Placement": {"Constraints": ["node.labels.disk==none"]}}))
+    stage.set_node("n0", availability="drain")
+    for _ in range(20):
+        stage.advance(1)
+    assert images(stage, key) == []

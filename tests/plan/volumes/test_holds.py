@@ -137,3 +137,13 @@ def test_hold_of_an_unknown_volume_leaves_no_record(cluster):
     cluster.hold("w1")
     cluster.release("w1")
     assert len(cluster.state.volumes) == 0
+
+
+def test_hold_during_a_pull_keeps_the_slot_with_its_volume(cluster):
+    text = stateful(affinity="none")
+    home = cluster.start_crowded(text)
+    key = cluster.slots()[0].service_id
+    cluster.update(key, text.replace("app:1", "app:2"))
+    assert any(task.only_pulls for task in cluster.live(key))
+    cluster.hold(home)
+    assert [task.after_hold for task in cluster.live(key)] == [True]
