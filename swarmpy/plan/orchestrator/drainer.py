@@ -123,6 +123,8 @@ class _Waits:
             crashed = any(other.id == task.replaces and exited_on_its_own(other) for other in slot.tasks)
             if crashed or (not task.replaces and task.status.state < TaskState.ASSIGNED):
                 return False
+            if len(live) > 1 and self.has_nowhere_to_go(task):  # a blocked update, whose old task serves
+                return False
         return not self._is_stranded(slot)
 
     def _is_stranded(self, slot: Slot) -> bool:
