@@ -81,11 +81,7 @@ def deploy(parsed: ParsedArgs) -> int:
     _explain_updates(stack, name, deployed)
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
-    ids_by_name = {item["Spec"]["Name"]: item["ID"] for item in existing}
-    _pin_images(
-        client.host, stack.services, deployed, auth, resolve, built={*built, *reused}, ids=ids_by_name
-    )
-    _apply_pins(stack.services, reused)
+    _pin_unbuilt(own, stack.services, resolve, built, reused)
     request = _request(project, name, stack, auth, parsed)
     if built:
         _push(own, name, stack, request, built, parsed)
@@ -105,13 +101,17 @@ def deploy(parsed: ParsedArgs) -> int:
     if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
         releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
     elif not parsed.get_bool("detach"):
-        services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
-        unchanged = {step["id"] for step in services if step["action"] == "keep"}
-        ids = [step["id"] for step in services]
-        known += (warning for step in services for warning in step["warnings"])
-        with warn_of_late_conflicts(client, ids, known):
-            wait_for_services(client, ids, quiet=parsed.get_bool("quiet"), unchanged=unchanged)
+        _wait(client, steps, known, quiet=parsed.get_bool("quiet"))
     return 0
+
+
+def _wait(client: Client, steps: list[Step], known: list[str], *, quiet: bool) -> None:
+    services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+    unchanged = {step["id"] for step in services if step["action"] == "keep"}
+    ids = [step["id"] for step in services]
+    known += (warning for step in services for warning in step["warnings"])
+    with warn_of_late_conflicts(client, ids, known):
+        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged)
 
 
 def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:
@@ -136,6 +136,20 @@ def _reuse_builds(
     pins = own.reuse(stack.services, built_images.buildable(project, name), ask_registry=resolve == "always")
     built_images.check_pushed(own.client, project, name, pins)
     return pins
+
+
+def _pin_unbuilt(
+    own: built_images.OwnBuilds,
+    services: list[Spec],
+    resolve: str,
+    built: built_images.Built,
+    reused: built_images.Pins,
+) -> None:
+    """Pin every image but those that have just been `built`."""
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in own.existing}
+    ids = {item["Spec"]["Name"]: item["ID"] for item in own.existing}
+    _pin_images(own.client.host, services, deployed, own.auth, resolve, built={*built, *reused}, ids=ids)
+    _apply_pins(services, reused)
 
 
 def _push(
