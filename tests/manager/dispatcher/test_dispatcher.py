@@ -175,7 +175,7 @@ async def test_large_assignments_are_split(cluster: Cluster) -> None:
     """
     await drained(cluster)
     spec = json.loads(SPEC % ("web", 70))
-    spec["TaskTemplate"]["ContainerSpec"]["Env"] = ["A=" + "x" * 250_000]
+    spec["TaskTemplate"]["ContainerSpec"]["Env"] = [f"{name}=" + "x" * 125_000 for name in "AB"]
     await cluster.writer.submit(CreateService(id="s1", spec=json.dumps(spec)))
     first, _ = cluster.dial("w1")
     while len(cluster.store.state.tasks_on("w1")) < 70:
