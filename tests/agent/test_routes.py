@@ -80,7 +80,10 @@ async def test_only_a_running_proxy_holds_back_an_acknowledgement(node):
     await node.receive(1, table("t1"))
     assert (node.routes.problems, node.acks[-1]) == (("not installed",), (1, ()))
     node.proxy.error = ""
-    await asyncio.sleep(60)
+    for _ in range(60):
+        await asyncio.sleep(1)
+        if not node.routes.problems:
+            break
     assert (node.routes.problems, node.proxy.is_running()) == ((), True)
     node.proxy.error = "no answer"
     await node.receive(2, table("t2"))

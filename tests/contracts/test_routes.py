@@ -386,6 +386,7 @@ async def test_events_are_not_buffered_and_only_idle_time_is_limited(site):
 async def test_h2c_routes_speak_http2_to_their_tasks(site):
     (task := site.directory.parent / "task.cfg").write_text(
         "frontend task\n mode http\n maxconn 9\n timeout client 9s\n bind 127.0.0.1:9 proto h2\n"
+        " option http-buffer-request\n"  # an answer before the body has arrived would reset the stream
         " http-request return status 200 content-type application/grpc lf-string %[fc_http_major]/%[req.hdr(te)]\n"
     )
     process = await asyncio.create_subprocess_exec(

@@ -93,6 +93,7 @@ def test_recreate_applies_what_no_update_can_and_keeps_volumes(cluster, tmp_path
     assert "is up to date" in deploy(cluster, tmp_path, document, "--recreate").stdout
 
     document["services"]["db"]["volumes"].append("/scratch")
+    document["services"]["db"]["deploy"]["labels"] = {"io.swarmpy.volume-affinity": "preferred"}
     deploy(cluster, tmp_path, document)
     del document["networks"]
     refused = deploy(cluster, tmp_path, document, "--recreate", check=False)

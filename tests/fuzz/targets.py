@@ -430,6 +430,8 @@ def agents_messages(body: dict[str, Any]) -> None:
             found = read(body)
         except ValueError:
             continue
+        if isinstance(found, messages.StreamRequest):  # its parameters are untyped, and bytes become text
+            found = msgspec.structs.replace(found, params=msgspec.to_builtins(found.params))
         assert found is None or read(messages.to_body(found)) == found
 
 
@@ -706,7 +708,7 @@ def engine_configurations(text: str) -> None:
         kernel="6.1", systemd=True, python="/p", engine_unit="dockerd", files=files
     )
     try:
-        changes = installation.install(machine, "")
+        changes = installation.install(machine, {installation.UNIT: "", installation.SHUTDOWN_UNIT: ""})
     except InstallError:
         return
     for change in changes:

@@ -23,7 +23,7 @@ MOST = RaftSettings().max_entry
 
 
 def text(name: str, replicas: int, size: int) -> str:
-    container = {"Image": "web:1", "Env": ["A=" + "x" * size]}
+    container = {"Image": "web:1", "Env": [f"{name}=" + "x" * (size // 4) for name in "ABCD"]}
     mode = {"Replicated": {"Replicas": replicas}}
     return json.dumps({"Name": name, "TaskTemplate": {"ContainerSpec": container}, "Mode": mode})
 

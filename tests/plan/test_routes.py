@@ -84,7 +84,7 @@ def test_tasks_keep_their_port_until_an_update_replaces_them():
     cluster.deploy("web", "a.test,port=80", 3)
     cluster.settle()
     cluster.deploy("web", "a.test,port=81", 3, image="app:2")
-    assert cluster.ports() == {"a.test": [80, 80]}
+    assert cluster.ports() == {"a.test": [80, 80, 80]}  # the first slot waits for its pull
     for _ in range(4):
         cluster.settle()
         cluster.advance(10)

@@ -364,6 +364,7 @@ async def test_missing_ipvs_is_reported(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
     monkeypatch.setattr(kernel, "_PROC_IP_VS", tmp_path / "none")
+    caplog.set_level("INFO")
     assert not await IpvsBalancer().probe()
     assert "the kernel has no IPVS" in caplog.text
     assert "--balancer nftables" in caplog.text
