@@ -199,7 +199,7 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate for {{ $labels.host }} cannot be ordered or renewed."
-          description: "The leader's log has the cause, after `route certificate failed`."
+          description: "`swarmpy route ls` shows the cause and the next attempt."
 
       - alert: SwarmpyRouteCertificateExpiring
         expr: |-

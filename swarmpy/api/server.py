@@ -33,6 +33,7 @@ from swarmpy.api.resources.networks import NetworksApi
 from swarmpy.api.resources.nodes import NodesApi
 from swarmpy.api.resources.progress import ProgressApi
 from swarmpy.api.resources.rebalance import RebalanceApi
+from swarmpy.api.resources.routes import RoutesApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.resources.summary import SummaryApi
@@ -176,6 +177,7 @@ class ApiServer:
             BackupApi(context),
             CaApi(context),
             CertificatesApi(context),
+            RoutesApi(context),
             NodesApi(context),
             ServicesApi(context),
             NetworksApi(context),

@@ -101,6 +101,10 @@ def test_every_node_serves_acme_and_internal_certificates(cluster: Cluster) -> N
     internal = root.with_name("internal-root.pem")
     internal.write_text(cluster.swarmpy("swarm", "ca", "--internal", node="m2").stdout)
     wait_served(cluster, internal, "a.private.test")
+    listed = cluster.swarmpy(
+        "route", "ls", "--format", "{{.URL}} {{.Service}} {{.Tasks}} {{.Certificate}}"
+    ).stdout
+    assert listed == "https://*.private.test shop 1/1 valid\nhttps://shop.test shop 1/1 valid\n"
     assert (
         cluster.exec_on("w1", "grep", "-rq", "PRIVATE KEY", "/var/lib/swarmpy", check=False).returncode == 1
     )

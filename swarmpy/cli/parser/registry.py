@@ -16,6 +16,7 @@ GROUPS = {
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Troubleshoot overlay networks", "swarmpy.cli.commands.network.doctor_table"),
     "node": ("Manage nodes", "swarmpy.cli.commands.node.table"),
+    "route": ("Show the HTTP routes of services", "swarmpy.cli.commands.routes.table"),
     "secret": ("Manage secrets", "swarmpy.cli.commands.secrets_configs.table:SECRET"),
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),

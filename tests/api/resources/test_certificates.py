@@ -7,7 +7,7 @@ import json
 from msgspec.structs import replace
 
 from swarmpy.model.commands import CreateInternalCA
-from swarmpy.model.objects import InternalCA
+from swarmpy.model.objects import InternalCA, Service
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 
@@ -31,3 +31,18 @@ async def test_settings_and_the_root_are_shown_but_no_key(rig: Rig) -> None:
     for path in ("/swarm", "/info", "/swarmpy/v1/summary", "/swarmpy/v1/status"):
         status, reply = await rig.call("GET", path)
         assert (status, "PRIVATE KEY" in json.dumps(reply)) == (200, False)
+
+
+async def test_routes_are_listed_with_what_keeps_their_certificate_from_being_ordered(rig: Rig) -> None:
+    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=2))])
+    labels = {"io.swarmpy.routes": "a.test,port=80;b.test/x,port=80,tls=off"}
+    spec = {"Name": "shop", "Labels": labels, "TaskTemplate": {"ContainerSpec": {"Image": "shop"}}}
+    rig.control.evolve([Put(Service(id="s", name="shop", spec=json.dumps(spec)))])
+    status, reply = await rig.call("GET", "/swarmpy/v1/routes")
+    secure, plain = reply["routes"]
+    assert (status, secure["url"], plain["url"]) == (200, "https://a.test", "http://b.test/x")
+    assert (secure["tasks"], plain["certificate"]["state"]) == ({"serving": 0, "desired": 1}, "off")
+    assert (secure["certificate"]["state"], "--acme-email" in secure["certificate"]["error"]) == (
+        "failed",
+        True,
+    )

@@ -1,0 +1,42 @@
+"""Routes as the API shows them."""
+
+from __future__ import annotations
+
+from swarmpy.api import render
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.routes.catalog import ServiceRoute, cluster_routes, cluster_settings
+from swarmpy.plan.routes.certificate_status import certificate_status
+from swarmpy.plan.routes.tables import task_ports
+from swarmpy.state.snapshot import ClusterState
+
+
+def routes(now: int, state: ClusterState) -> list[render.Json]:
+    """Return all routes, sorted by host and path. `now` is the wall clock in ns."""
+    return [_route(now, state, item) for item in cluster_routes(state)]
+
+
+def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
+    service, route = item
+    running = (
+        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
+    )
+    status = certificate_status(now, state, service, route)
+    return {
+        "url": cluster_settings(state).url(route),
+        "host": route.host,
+        "path": route.path,
+        "service": {"id": service.id, "name": service.name},
+        "tasks": {
+            "serving": sum(
+                dict(task_ports(service, task)).get(route.port, route.port) != 0 for task in running
+            ),
+            "desired": render.service_status(state, service)["DesiredTasks"],
+        },
+        "certificate": {
+            "tls": route.tls_text,
+            "state": status.state,
+            "not_after": render.timestamp(status.not_after) if status.not_after else None,
+            "error": status.error,
+            "next_attempt": render.timestamp(status.next_attempt) if status.next_attempt else None,
+        },
+    }

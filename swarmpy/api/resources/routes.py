@@ -1,0 +1,26 @@
+"""`/swarmpy/v1/routes`: the HTTP routes of all services, with their tasks and certificates."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api.context import ApiContext, Route
+
+
+class RoutesApi:
+    """Handlers for /swarmpy/v1/routes."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Return (method, path, handler) for each endpoint."""
+        return [("GET", "/swarmpy/v1/routes", self.list_routes)]
+
+    async def list_routes(self, _request: web.Request) -> web.Response:
+        """List the routes."""
+        from swarmpy.api import render_routes
+
+        state = await self._context.control().read_state()
+        return render.json_response({"routes": render_routes.routes(self._context.clock.now(), state)})

@@ -1,0 +1,1 @@
+"""`swarmpy route`: the HTTP routes of all services."""
