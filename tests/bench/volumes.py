@@ -60,7 +60,8 @@ def move(cluster: Cluster) -> float:
     started = time.monotonic()
     cluster.swarmpy("volume", "move", "bench", "--node", "w1", "--to", "w2", seconds=300)
     seconds = time.monotonic() - started
-    cluster.swarmpy("volume", "rm", "--node", "w2", "bench")
+    cluster.swarmpy("volume", "rm", "--force", "--node", "w2", "bench")
+    cluster.swarmpy("volume", "use", "--node", "w1", "bench")
     return seconds
 
 
@@ -69,7 +70,7 @@ def downtime(cluster: Cluster) -> float:
     source = cluster.wait_running("bench", 1)[0]["Node"]
     target = "w2" if source == "w1" else "w1"
     cluster.swarmpy("volume", "move", "bench", "--node", source, "--to", target, seconds=300)
-    cluster.swarmpy("volume", "rm", "--node", source, "bench")
+    cluster.swarmpy("volume", "rm", "--force", "--node", source, "bench")
     lines = cluster.exec_on(target, "tail", "-n2", f"{SOURCE}/times").stdout.splitlines()
     exited, started = (float(line.split()[0]) for line in lines)
     return started - exited
