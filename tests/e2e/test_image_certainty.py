@@ -41,6 +41,8 @@ def test_a_stack_keeps_its_own_build_and_an_id_selects_another(images: Cluster, 
     [staging] = [key for key, row in listed(images).items() if row["Name"] == "shop:latest"]
     assert images.swarmpy("service", "update", "--image", staging[7:19], "prod_web", seconds=90).stderr == ""
     assert flavour(images, "prod_web") == "staging"
+    deploy(images, tmp_path, "prod", "shop")
+    assert flavour(images, "prod_web") == "prod"
 
 
 def test_a_new_image_in_the_registry_replaces_a_build(images: Cluster, tmp_path: Path) -> None:  # noqa: F811  fixture

@@ -86,7 +86,7 @@ class OwnBuilds:
 
     def record(self, services: list[dict[str, Any]], pins: Pins) -> None:
         """Label the services that run the images `pins`, which have just been built."""
-        earlier = self._earlier()
+        earlier = self._earlier(services)
         for name, (image, _) in pins.items():
             labels = {BUILT_LABEL: _digest(image)}
             if found := self._in_registry(name, services):
@@ -101,7 +101,7 @@ class OwnBuilds:
         `buildable` has the names that the file can still build.
         """
         pins: Pins = {}
-        for name, old in self._earlier().items():
+        for name, old in self._earlier(services).items():
             if not (users := _running(services, name)):
                 continue
             found = self._in_registry(name, services) if ask_registry else None
@@ -131,14 +131,21 @@ class OwnBuilds:
         elif unanswered and image_registry.may_be_in_registry(name):
             warn(f"Warning: cannot look up {name} in its registry: the stack keeps its own build")
 
-    def _earlier(self) -> dict[str, dict[str, Any]]:
-        """Return a deployed spec for each name whose build the stack still runs."""
-        specs = (item["Spec"] for item in self.existing)
-        return {
-            _name(spec): spec
-            for spec in specs
-            if spec.get("Labels", {}).get(BUILT_LABEL) == _digest(_image(spec))
-        }
+    def _earlier(self, services: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        """Return a deployed spec for each name that the stack has built, with the image of that build.
+
+        A service that `service update --image` changed returns to the build, like any field of the file.
+        """
+        in_file = {spec["Name"]: _name(spec) for spec in services}
+        found: dict[str, dict[str, Any]] = {}
+        for spec in (item["Spec"] for item in self.existing):
+            built = spec.get("Labels", {}).get(BUILT_LABEL)
+            if built == _digest(_image(spec)):
+                found[_name(spec)] = spec
+            elif built and (name := in_file.get(spec["Name"])):
+                template = {"ContainerSpec": {"Image": f"{name}@{built}"}}
+                found.setdefault(name, {"Labels": spec["Labels"], "TaskTemplate": template})
+        return found
 
     def _in_registry(self, name: str, services: list[dict[str, Any]]) -> image_registry.Pin | None:
         auth = next((self.auth.get(spec["Name"], "") for spec in _running(services, name)), "")

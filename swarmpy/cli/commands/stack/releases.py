@@ -136,7 +136,7 @@ def _warn_of_target(target: Release, releases: list[Release]) -> None:
     if target["state"] != "succeeded":
         warn(f"Warning: release {target['number']} did not succeed")
     elif any(item["restores"] and item["number"] == target["number"] + 1 for item in releases):
-        warn(f"Warning: release {target['number']} was rolled back before; --to chooses another")
+        warn(f"Warning: release {target['number']} was left by an earlier rollback")
 
 
 def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
