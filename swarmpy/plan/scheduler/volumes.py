@@ -308,7 +308,7 @@ def _single_writer_of(
     state: ClusterState, service: Service | None, task: Task, volume: Volume
 ) -> VolumeUser | None:
     """Return the other replica that had the volume to itself before the task's service was scaled up."""
-    if affinity_of(state, service) != AUTO or user_of(task) in volume.users:
+    if affinity_of(state, service) != AUTO or not task.slot or user_of(task) in volume.users:
         return None
     writers = (user for user in volume.single_writers if user in volume.users)
     return next((user for user in writers if user.service == task.service_name), None)

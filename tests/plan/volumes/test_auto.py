@@ -345,3 +345,10 @@ def test_first_slot_can_be_given_the_copy_of_a_replica_that_was_scaled_away(clus
     cluster.submit(c.RecordVolume(name="data", node_id=f"node-{chosen}"))
     cluster.deploy(stateful())
     assert cluster.where() == [chosen]
+
+
+def test_service_that_is_recreated_as_global_gets_its_former_volume(cluster):
+    cluster.deploy(stateful())
+    cluster.remove(cluster.state.service_named("db").id)
+    cluster.deploy(stateful(replicas=None))
+    assert len(cluster.where()) == 3
