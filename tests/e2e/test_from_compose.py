@@ -68,7 +68,9 @@ def sample(debian13_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("POSTGRES_IMAGE", postgres.push(debian13_cluster))
     monkeypatch.setenv("BUSYBOX_IMAGE", BUSYBOX)
     monkeypatch.setenv("POSTGRES_PASSWORD", "example")
-    return shutil.copytree(SAMPLE, tmp_path / "project") / "compose.yaml"
+    project = shutil.copytree(SAMPLE, tmp_path / "project")
+    (project / "site.conf").chmod(0o644)  # a bind mount keeps the clone's mode, and the application is not root
+    return project / "compose.yaml"
 
 
 @pytest.mark.postgres

@@ -26,7 +26,7 @@ services:
     ports:
       - "8083:8080"
     volumes:
-      - ./site.conf:/etc/site.conf:ro
+      - ./site.conf:/etc/site.conf:ro  # must be readable by all: the application does not run as root
     restart: unless-stopped
     stop_signal: SIGKILL  # as PID 1, httpd ignores SIGTERM
     depends_on:
