@@ -69,7 +69,8 @@ def sample(debian13_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("BUSYBOX_IMAGE", BUSYBOX)
     monkeypatch.setenv("POSTGRES_PASSWORD", "example")
     project = shutil.copytree(SAMPLE, tmp_path / "project")
-    (project / "site.conf").chmod(0o644)  # a bind mount keeps the clone's mode, and the application is not root
+    # A bind mount keeps the mode that the file has in the clone, and the application is not root.
+    (project / "site.conf").chmod(0o644)
     return project / "compose.yaml"
 
 
