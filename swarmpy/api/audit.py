@@ -20,7 +20,7 @@ from aiohttp import web
 from swarmpy.model.audit import Caller
 from swarmpy.plan.agent.tasks.api_socket import task_of_listener
 from swarmpy.ports import LocalNode
-from swarmpy.ports.audit import current_caller, log_audit
+from swarmpy.ports.audit import current_caller, current_user, log_audit
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -88,7 +88,8 @@ def with_audit(local: LocalNode, path: str, handler: Handler) -> Handler:
     async def audited(request: web.Request) -> web.StreamResponse:
         scope = _Scope(local, logged=path in UNAUDITED_PATHS)
         _scope.set(scope)  # each request has a task, and so a context, of its own
-        current_caller.set(None)
+        if current_user.get() is None:  # the TLS listener has set its own
+            current_caller.set(None)
         if request.method in ("GET", "HEAD"):
             return await handler(request)
         current_caller.set(await caller_of(request))

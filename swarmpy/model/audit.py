@@ -13,7 +13,7 @@ _NEEDS_NO_QUOTES = re.compile(r"[A-Za-z0-9_.:/@,+-]+")
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Who sent an API request, according to the kernel of the node that served it."""
+    """Who sent an API request, according to the kernel or the TLS listener of the node that served it."""
 
     node: str = ""
     """ID of the node that served the request; "" if it is in no cluster."""
@@ -24,6 +24,10 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pid: int = 0
     task: str = ""
     """ID of the task whose API socket was used."""
+    user_id: str = ""
+    """ID of the cluster's user whose credential was presented. `user` is then that user's name."""
+    address: str = ""
+    """The IP address from which that user connected."""
 
     def fields(self) -> dict[str, object]:
         """Return the log fields."""

@@ -16,6 +16,7 @@ from swarmpy.model.objects import (
     Attachment,
     Certificate,
     Cluster,
+    Credential,
     Image,
     InternalCA,
     NodeDescription,
@@ -24,6 +25,8 @@ from swarmpy.model.objects import (
     RootRotation,
     Task,
     TaskStatus,
+    User,
+    UserRole,
     VolumeMove,
 )
 from swarmpy.model.streams.volumes import LocalVolume
@@ -447,6 +450,58 @@ class RecordCertificate(Command, frozen=True, kw_only=True, tag="record-certific
     remove: bool = False
 
 
+class UpdateApi(Command, frozen=True, kw_only=True, tag="update-api"):
+    """POST /swarmpy/v1/listener. A `port` of None keeps it, and 0 turns the listener off.
+
+    The caller generates the root `cert` and `key`, which are used if there are none yet, or with `rotate`.
+    """
+
+    port: int | None = None
+    rotate: bool = False
+    cert: str
+    key: str
+
+    def __repr__(self) -> str:
+        return f"UpdateApi(port={self.port})"
+
+
+class CreateUser(Command, frozen=True, kw_only=True, tag="create-user"):
+    """POST /swarmpy/v1/users. The caller generates the ID and the credentials, and sends only hashes."""
+
+    user: User
+
+
+class Rotation(codec.StrictStruct, frozen=True, kw_only=True):
+    """New credentials for a user, made at `at`. The old ones work until `old_until` (both wall-clock ns)."""
+
+    credentials: tuple[Credential, ...]
+    hosts: tuple[str, ...] = ()
+    at: int
+    old_until: int
+
+
+class UpdateUser(Command, frozen=True, kw_only=True, tag="update-user"):
+    """POST /swarmpy/v1/users/{id}, and its /rotate. None keeps a setting."""
+
+    id: str
+    role: UserRole | None = None
+    add_stacks: tuple[str, ...] = ()
+    remove_stacks: tuple[str, ...] = ()
+    all_stacks: bool = False
+    add_grants: tuple[str, ...] = ()
+    remove_grants: tuple[str, ...] = ()
+    expires_at: int | None = None
+    rotation: Rotation | None = None
+
+
+class RemoveUser(Command, frozen=True, kw_only=True, tag="remove-user"):
+    """DELETE /swarmpy/v1/users/{id}."""
+
+    id: str
+
+
+UserCommand = UpdateApi | CreateUser | UpdateUser | RemoveUser
+
 CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
 ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | CertificateCommand
@@ -510,6 +565,7 @@ AnyCommand = (
     | VolumeCommand
     | ImageCommand
     | CertificateCommand
+    | UserCommand
     | StartRelease
     | AdvanceRelease
 )

@@ -25,6 +25,7 @@ from swarmpy.model.objects import (
     Service,
     StandaloneContainer,
     Task,
+    User,
     Volume,
 )
 from swarmpy.model.specs import TaskTemplate
@@ -90,7 +91,7 @@ def _service_references(item: Service) -> Iterator[Reference]:
         yield from template_references(item.requested.view.task_template)
 
 
-def _by_name(item: Service | Network | Secret | Config) -> tuple[str, ...]:
+def _by_name(item: Service | Network | Secret | Config | User) -> tuple[str, ...]:
     return (item.name.lower(),)
 
 
@@ -184,6 +185,13 @@ CERTIFICATE: Kind[Certificate] = Kind(
     indexes={"host": lambda item: (item.host,)},
     redacted=("key", "order_key"),
 )
+USER: Kind[User] = Kind(
+    "user",
+    User,
+    lambda item: item.name,
+    indexes={NAME_INDEX: _by_name, "credential": lambda item: tuple(one.digest for one in item.credentials)},
+    redacted=("credentials",),
+)
 RELEASE: Kind[Release] = Kind(
     "release",
     Release,
@@ -208,6 +216,7 @@ REGISTRY: dict[str, Kind[Any]] = {
     for kind in (
         *(NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE),
         *(CERTIFICATE, RELEASE, RELEASE_SPEC),
+        USER,
     )
 }
 """By name, in the order in which snapshots store them."""

@@ -105,6 +105,17 @@ class InternalCA(StrictStruct, frozen=True):
         return "InternalCA()"
 
 
+class ApiListener(StrictStruct, frozen=True, kw_only=True):
+    """The managers' TLS listener for users, and the root (PEM) that their tokens pin. Port 0 is off."""
+
+    port: int = 0
+    cert: str
+    key: str
+
+    def __repr__(self) -> str:
+        return f"ApiListener(port={self.port})"
+
+
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The singleton cluster object. Its `id` is the organization (O) of every node certificate."""
 
@@ -132,6 +143,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """
     acme: AcmeAccount | None = None
     internal_ca: InternalCA | None = None
+    api: ApiListener | None = None
 
     @property
     def view(self) -> SwarmSpec:
@@ -823,6 +835,30 @@ class Certificate(Object, frozen=True, kw_only=True, tag="certificate"):
         return f"Certificate(host={self.host!r}, issuer={self.issuer!r})"
 
 
+class Credential(StrictStruct, frozen=True):
+    """The SHA-256 (hex) of a user's token or client certificate. A rotation sets `expires_at`."""
+
+    digest: str
+    expires_at: int = 0
+
+
+UserRole = Literal["viewer", "deployer", "admin"]
+
+
+class User(Object, frozen=True, kw_only=True, tag="user"):
+    """Someone who may use the managers' TLS listener. Expiry is in wall-clock ns, and 0 means never."""
+
+    name: str
+    role: UserRole
+    stacks: tuple[str, ...] = ()
+    """The stacks that the role applies to. For a viewer, none means all."""
+    grants: tuple[str, ...] = ()
+    expires_at: int = 0
+    credentials: tuple[Credential, ...] = ()
+    hosts: tuple[str, ...] = ()
+    """The hosts that its docker contexts dial, which the managers' certificates must name."""
+
+
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
     """The spec of a service or network as releases keep it. `id` is its hash, so releases share it."""
 
@@ -890,6 +926,7 @@ AnyObject = (
     | Volume
     | Image
     | Certificate
+    | User
     | Release
     | ReleaseSpec
 )

@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     Service,
     StoredFile,
     Task,
+    User,
     kind_of,
 )
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
@@ -101,7 +102,7 @@ _CLUSTER_BOOKKEEPING = frozenset(
     }
 )
 _CLUSTER_FIELDS_WITH_LINES = frozenset(
-    {"spec", "worker_token", "manager_token", "root_rotation", "root_cert", "root_key"}
+    {"spec", "worker_token", "manager_token", "root_rotation", "root_cert", "root_key", "api"}
 )
 
 Fields = dict[str, object]
@@ -179,6 +180,8 @@ def _describe_change(
             return _cluster(old, new)
         case Certificate():
             return _certificate(old, new)
+        case User():
+            return [_user(old, new)]
         case Image():
             return [_image(old, new)]
         case Release() if new and new.state == "failed" and (old is None or old.state != "failed"):
@@ -288,6 +291,9 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
     for role in ("worker", "manager"):
         if f"{role}_token" in differing:
             yield AuditEntry("join token rotated", {"role": role})
+    if new.api is not None and "api" in differing:
+        rotated = old.api is not None and old.api.cert != new.api.cert
+        yield AuditEntry("API listener updated", {"port": new.api.port, "root_rotated": rotated or None})
     others = [name for name in differing if name not in _CLUSTER_BOOKKEEPING | _CLUSTER_FIELDS_WITH_LINES]
     if changed := [*changed_fields(_swarm_spec(old), _swarm_spec(new)), *others]:
         yield AuditEntry("cluster updated", {"changed": ",".join(changed)})
@@ -301,6 +307,16 @@ def _certificate(old: Any, new: Any) -> Iterator[AuditEntry]:
         yield AuditEntry("route certificate stored", fields)
     elif new.failure and not (old and old.failure and old.failure.message == new.failure.message):
         yield AuditEntry("route certificate failed", {**fields, "error": new.failure.message}, warning=True)
+
+
+def _user(old: Any, new: Any) -> AuditEntry:
+    fields: Fields = {"user": (new or old).name, "id": (new or old).id}
+    if new is None:
+        return AuditEntry("user removed", fields)
+    if old is not None and old.credentials != new.credentials:
+        return AuditEntry("user token rotated", fields)
+    fields |= {"role": new.role, "stacks": ",".join(new.stacks), "grants": ",".join(new.grants)}
+    return AuditEntry("user created" if old is None else "user updated", fields)
 
 
 def _image(old: Any, new: Any) -> AuditEntry:

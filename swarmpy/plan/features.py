@@ -67,6 +67,7 @@ PULL_TASKS = Feature("pulls before a stop-first update", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
 ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
+USERS = Feature("users and the API listener", 2)
 RELEASES = Feature("stack releases", 2)
 
 LABEL_FEATURES = {
@@ -113,6 +114,8 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.StartRelease: RELEASES,
     commands.RestartService: RESTARTS,
     commands.RebalanceServices: REBALANCE,
+    commands.UpdateApi: USERS,
+    commands.CreateUser: USERS,
     commands.UpdateAcme: CERTIFICATES,
     commands.CreateInternalCA: CERTIFICATES,
     commands.RecordCertificate: CERTIFICATES,

@@ -7,11 +7,15 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 
 from swarmpy.model.audit import Caller, format_line
+from swarmpy.model.objects import User
 
 logger = logging.getLogger("swarmpy.audit")
 
 current_caller: ContextVar[Caller | None] = ContextVar("current_caller", default=None)
 """Set while an API request that may change something is served. `ControlPlane.submit` passes it on."""
+
+current_user: ContextVar[User | None] = ContextVar("current_user", default=None)
+"""Set, with `current_caller`, while a request to the TLS listener is served. None means a local socket."""
 
 
 def log_audit(phrase: str, fields: Mapping[str, object], level: int = logging.INFO) -> None:

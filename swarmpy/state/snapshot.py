@@ -29,6 +29,7 @@ from swarmpy.model.objects import (
     Service,
     StandaloneContainer,
     Task,
+    User,
     Volume,
     VolumeUser,
     kind_of,
@@ -64,6 +65,7 @@ class ClusterState:
     volumes: Table[Volume] = field(default_factory=Table)
     images: Table[Image] = field(default_factory=Table)
     certificates: Table[Certificate] = field(default_factory=Table)
+    users: Table[User] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
@@ -105,6 +107,10 @@ class ClusterState:
     def network_named(self, name: str) -> Network | None:
         """Return the network named `name` (case-insensitive)."""
         return self.named(NETWORK, name)
+
+    def user_with(self, digest: str) -> User | None:
+        """Return the user who has the credential with this hash, even if either has expired."""
+        return next(iter(self.indexes["user", "credential"].get(digest, _EMPTY).values()), None)
 
     def ingress_network(self) -> Network | None:
         """Return the routing mesh's network, if there is one."""

@@ -24,6 +24,7 @@ from swarmpy.plan.admission import (
     service,
     standalone,
     tasks,
+    users,
 )
 from swarmpy.plan.admission import volumes as volume
 from swarmpy.plan.admission.rebalance import rebalance
@@ -52,6 +53,8 @@ def _admit(
     match command:
         case c.CreateFile() | c.UpdateFile() | c.ReviseFile() | c.RemoveFile():
             return _admit_file(now, state, command)
+        case c.UpdateApi() | c.CreateUser() | c.UpdateUser() | c.RemoveUser():
+            return users.admit(state, command)
         case c.RunJob():
             return cron.run(now, state, command)
         case c.ReportTasks():

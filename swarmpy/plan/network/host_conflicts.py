@@ -96,6 +96,12 @@ def route_conflicts(hosts: Hosts, numbers: Iterable[int]) -> Iterator[Conflict]:
             )
 
 
+def listener_conflict(hosts: Hosts, number: int) -> str:
+    """Return "used by PROGRAM on NODES" if the daemons on these hosts could not listen on the port, or ""."""
+    users = _users(hosts, Port(published_port=number, publish_mode="host"))
+    return next((f"used by {owner} on {_format_nodes(nodes)}" for owner, nodes in users), "")
+
+
 def _users(hosts: Hosts, port: Port) -> list[tuple[str, list[Node]]]:
     """Return each program that uses the port, with its nodes."""
     users: dict[str, list[Node]] = {}

@@ -10,6 +10,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.plan import features
 from swarmpy.plan.admission.admit import admit as admit_command
+from swarmpy.plan.admission.users import calling_user
 from swarmpy.plan.releases import execution, recording
 from swarmpy.plan.releases.ledger import Ledger
 from swarmpy.state.changes import Change
@@ -28,6 +29,7 @@ def admit(
     Other commands are recorded only once the cluster uses the feature level of releases, so that an ordinary
     update never rules out a downgrade.
     """
+    calling_user(state, caller)
     ledger = Ledger(now, state)
     if isinstance(command, c.StartRelease):
         ledger.apply(features.require(state, [features.RELEASES]))

@@ -22,7 +22,9 @@ GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
 
 
 def author_of(state: ClusterState, caller: Caller | None) -> str:
-    """Return USER@NODE, or "" if the caller is unknown."""
+    """Return the name of a cluster's user, USER@NODE for a local one, or "" if the caller is unknown."""
+    if caller is not None and caller.user_id:
+        return caller.user
     if caller is None or caller.uid is None:
         return ""
     task, node = state.tasks.get(caller.task), state.nodes.get(caller.node)
@@ -71,6 +73,8 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     if last is not None and last.steps:
         return None
     process = f"{caller.node}/{caller.uid}/{caller.pid}" if caller else ""
+    if caller and caller.user_id:
+        process = f"{caller.user_id}/{caller.address}"
     window = GROUPING_WINDOW if caller and caller.pid else UNKNOWN_PROCESS_WINDOW
     recent = last is not None and ledger.now - last.applied_at <= window
     if last and recent and process and last.process == process and names.isdisjoint(last.changed):
