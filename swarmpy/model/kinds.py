@@ -114,10 +114,11 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
+        "canary": lambda item: ("",) if item.active_canary else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
     },
     references=_service_references,
-    redacted=("auth", "previous_auth", "held"),
+    redacted=("auth", "previous_auth", "held", "canary"),
     events=_ALL_EVENTS,
 )
 TASK: Kind[Task] = Kind(

@@ -15,6 +15,7 @@ import msgspec
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.specs import (
@@ -341,6 +342,8 @@ class UpdateStatus(StrictStruct, frozen=True, kw_only=True):
     started_at: int
     completed_at: int = 0
     message: str = ""
+    by_user: bool = False
+    """Whether `service pause` paused it, and not a failure."""
 
 
 class AutoscaleDecision(StrictStruct, frozen=True, kw_only=True):
@@ -450,6 +453,62 @@ class DependencyHold(StrictStruct, frozen=True, kw_only=True):
     auth: str = ""
 
 
+class VersionFigures(StrictStruct, frozen=True, kw_only=True):
+    """What the proxies counted for one version of a service. `errors` are 5xx answers and failed requests."""
+
+    requests: int = 0
+    errors: int = 0
+    latency_ms: float = 0.0
+
+
+class CanaryDecision(StrictStruct, frozen=True, kw_only=True):
+    """Something that happened to a canary, at cluster time `at` (ns) and with `percent` of the traffic."""
+
+    at: int
+    action: Literal["start", "step", "pause", "resume", "promote", "abort", "replace"]
+    percent: int = 0
+    reason: str = ""
+
+
+class Canary(StrictStruct, frozen=True, kw_only=True):
+    """A service's running or last canary: an update that runs as extra tasks beside the stable ones."""
+
+    spec_version: int
+    """That of its tasks, and of the service once it is promoted."""
+    steps: str
+    """The value of the label that it follows."""
+    state: Literal["running", "paused", "promoted", "aborted", "replaced"] = "running"
+    spec: str = ""
+    """The candidate spec; "" once the canary has ended."""
+    auth: str = ""
+    step: int = 0
+    """The index of the current step."""
+    step_started_at: int = 0
+    """When the step's tasks all ran and its share took effect (cluster time, ns); 0 until then."""
+    percent: int = 0
+    """The share of the traffic that its tasks get now."""
+    started_at: int = 0
+    ended_at: int = 0
+    reason: str = ""
+    """What the step is waiting for, or why the canary ended."""
+    stable: VersionFigures = VersionFigures()
+    candidate: VersionFigures = VersionFigures()
+    """The figures of the current step, as last recorded."""
+    decisions: tuple[CanaryDecision, ...] = ()
+    """The latest decisions, oldest first."""
+    base_version: int = 0
+    """The service's version since which only this canary's progress has changed; 0 for the current one."""
+
+    @property
+    def active(self) -> bool:
+        """Whether it has not ended."""
+        return bool(self.spec)
+
+    def includes(self, task: Task) -> bool:
+        """Return whether the task is on the candidate's side of the traffic split."""
+        return self.active and task.is_canary and task.spec_version == self.spec_version
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -484,11 +543,17 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     held: DependencyHold | None = None
     rolled_back_at: int = 0
     """When it was rolled back while held services waited for it (cluster time, ns); 0 after an update."""
+    canary: Canary | None = None
 
     @property
     def view(self) -> ServiceSpec:
         """Typed view of the spec."""
         return service_view(self.spec)
+
+    @property
+    def active_canary(self) -> Canary | None:
+        """The canary, unless it has ended."""
+        return self.canary if self.canary is not None and self.canary.active else None
 
     @property
     def awaits_start(self) -> bool:
@@ -590,6 +655,11 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
         The slots of a replicated job begin at 0, as in Swarm.
         """
         return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
+
+    @property
+    def is_canary(self) -> bool:
+        """Whether it is an extra task of a canary. These have slots that no replica can have."""
+        return self.slot > MAX_REPLICAS
 
     @property
     def only_pulls(self) -> bool:
