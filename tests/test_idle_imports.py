@@ -28,6 +28,7 @@ ON_DEMAND = {
     "swarmpy.lab",
     "swarmpy.model.labels.routes",
     "swarmpy.model.routes",
+    "swarmpy.plan.problems",
     "swarmpy.plan.routes",
     "swarmpy.sim",
     "swarmpy.web",

@@ -6,6 +6,7 @@ Rows are built field by field, so no environment variable, secret, token or key 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any
 
 from swarmpy.api.render import Json
@@ -14,19 +15,18 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
-from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import find_failing, is_failure
-from swarmpy.plan.features import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots
-from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
+from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.plan.problems.model import Facts, Problem, Status
+from swarmpy.plan.problems.nodes import fault, manager_role, node_status
+from swarmpy.plan.problems.registry import find_problems
+from swarmpy.plan.problems.services import ServiceHealth, assess
 from swarmpy.plan.stack import NAMESPACE_LABEL
-from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.ports import ManagersView
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
 
-TABLES = ("nodes", "services", "tasks", "networks", "secrets", "configs")
+TABLES = ("nodes", "services", "tasks", "networks", "secrets", "configs", "problems")
 Row = tuple[str, str, Json | None]
 """A table, an ID and the row, which is None if the object is gone."""
 
@@ -38,12 +38,17 @@ class Summary:
         self._state = ClusterState()
         self._rows: dict[str, dict[str, Json]] = {table: {} for table in TABLES}
         self._volatile: set[str] = set()
-        """Services that are failing or held. Their rows change as time passes, or with other services."""
+        """Services whose rows can change as time passes, or with other services."""
+        self._statuses: dict[str, Status] = {}
 
-    def update(self, now: int, state: ClusterState, managers: ManagersView) -> Iterator[Row]:
-        """Yield the rows that differ from those yielded before. The iterator must be exhausted."""
+    def update(self, now: int, state: ClusterState, managers: ManagersView, wall: int = 0) -> Iterator[Row]:
+        """Yield the rows that differ from those yielded before. The iterator must be exhausted.
+
+        `now` is cluster time, and `wall` the wall clock if that differs.
+        """
         old, self._state = self._state, state
-        for table, key, row in self._candidates(now, old, state, managers):
+        facts = Facts(now, wall or now, state, managers.leader, managers.reachable, self._statuses)
+        for table, key, row in chain(self._candidates(now, old, state, managers), self._problems(facts)):
             rows = self._rows[table]
             if rows.get(key) == row:
                 continue
@@ -70,15 +75,29 @@ class Summary:
                 yield "tasks", key, _task(new, task) if is_live else None
         if nodes:
             services.update(service.id for service in new.services if service.view.is_global)
-        for key in services | self._volatile:
-            service = new.services.get(key)
-            row = _service(now, new, service) if service else None
-            (self._volatile.add if row and (row["failing"] or row["held"]) else self._volatile.discard)(key)
-            yield "services", key, row
+        yield from self._services(now, new, services | self._volatile)
         for key in changed_ids(old.networks, new.networks):
             network = new.networks.get(key)
             yield "networks", key, _network(network) if network and new.is_listed(NETWORK, network) else None
         yield from self._files(old, new)
+
+    def _services(self, now: int, state: ClusterState, keys: set[str]) -> Iterator[Row]:
+        for key in keys:
+            self._volatile.discard(key)
+            if (service := state.services.get(key)) is None:
+                self._statuses.pop(key, None)
+                yield "services", key, None
+                continue
+            health = assess(now, state, service)
+            self._statuses[key] = health.status
+            if health.volatile:
+                self._volatile.add(key)
+            yield "services", key, _service(state, health)
+
+    def _problems(self, facts: Facts) -> Iterator[Row]:
+        rows = {problem.key: problem_row(problem) for problem in find_problems(facts)}
+        for key in rows.keys() | self._rows["problems"].keys():
+            yield "problems", key, rows.get(key)
 
     def _files(self, old: ClusterState, new: ClusterState) -> Iterator[Row]:
         """Yield all secrets or configs if one has changed, because a new revision hides the one before."""
@@ -91,12 +110,7 @@ class Summary:
 
 
 def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
-    about, manager, stalled = node.description, "", ""
-    if node.id == managers.leader:
-        manager = "leader"
-    elif node.manager_address:
-        stalled = stall_reason(state.cluster.feature_level if state.cluster else 0, about)
-        manager = "reachable" if node.id in managers.reachable and not stalled else "unreachable"
+    about, manager = node.description, manager_role(state, node, managers.leader, managers.reachable)
     return {
         "name": node.hostname,
         "role": node.role.api_name,
@@ -105,7 +119,8 @@ def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
         "since": node.status.since,
         "availability": node.view.availability,
         "message": node.status.message,
-        "problem": about.problem or stalled,
+        "problem": fault(state, node, manager),
+        "status": _status(node_status(state, node, manager)),
         "address": node.status.address,
         "platform": f"{about.os}/{about.architecture}",
         "nano_cpus": about.nano_cpus,
@@ -123,15 +138,20 @@ def _schedule(service: Service) -> Json | None:
     return {"summary": status_line(service), "error": last.reason if last else ""}
 
 
-def _service(now: int, state: ClusterState, service: Service) -> Json:
-    spec, tasks = service.view, state.tasks_of(service.id)
-    counts, update = compute_progress(state, service), service.update
-    failing = None
-    if any(task.not_before or is_failure(task) for task in tasks):
-        failing = find_failing(now, state, service, service_slots(state, service))
-    waiting = (task for task in tasks if task.status.state < TaskState.ASSIGNED)
+def _status(status: Status) -> Json:
+    return {"tone": status.tone, "label": status.label, "detail": status.detail}
+
+
+def problem_row(problem: Problem) -> Json:
+    """Render a problem."""
+    fields = ("kind", "name", "severity", "label", "detail", "fix", "link", "stack")
+    return {field: getattr(problem, field) for field in fields}
+
+
+def _service(state: ClusterState, health: ServiceHealth) -> Json:
+    service, counts, held = health.service, health.counts, health.held
+    spec, tasks, update = service.view, state.tasks_of(service.id), service.update
     files, mounts = spec.task_template.container.files, spec.task_template.container.mounts
-    held = hold_status(now, state, service)
     return {
         "name": service.name,
         "stack": spec.labels.get(NAMESPACE_LABEL, ""),
@@ -145,13 +165,14 @@ def _service(now: int, state: ClusterState, service: Service) -> Json:
         "running": counts.running,
         "current": counts.current,
         "completed": counts.completed,
-        "finished": 0 if counts.converged else count_finished_slots(state, service),
-        "converged": counts.converged and not held,
+        "finished": health.finished,
+        "converged": health.converged,
+        "status": _status(health.status),
         "update": update and {"state": update.state, "message": update.message},
         "can_roll_back": bool(service.requested.previous_spec),
-        "failing": failing.summary if failing else "",
-        "pending": next((task.status.err for task in waiting if task.desired <= TaskState.RUNNING), ""),
-        "volume_wait": next((task.status.err for task in tasks if is_blocked(task)), ""),
+        "failing": health.failing,
+        "pending": health.pending,
+        "volume_wait": health.volume_wait,
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
         "ports": [[port.published_port, port.target_port, port.protocol] for port in service.ports],
         "networks": {network.target: "" for network in spec.task_template.networks}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
@@ -10,9 +11,11 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
-from swarmpy.api.summary import TABLES, Summary
 from swarmpy.model.errors import ClusterError
 from swarmpy.ports import ControlPlane
+
+if TYPE_CHECKING:
+    from swarmpy.api.summary import Summary
 
 HEARTBEAT_INTERVAL = 2.0
 """Seconds between messages while nothing changes. Each confirms that the cluster has a leader."""
@@ -37,6 +40,8 @@ class SummaryApi:
 
     async def summary(self, request: web.Request) -> web.StreamResponse:
         """Return all rows. With ?watch=true, go on to stream the changes while this node is a manager."""
+        from swarmpy.api.summary import TABLES, Summary
+
         watch = body.strict_flag(request, "watch")
         control, summary = self._context.control(), Summary()
         message: render.Json = {table: {} for table in TABLES}
@@ -64,9 +69,10 @@ class SummaryApi:
     async def _changes(self, control: ControlPlane, summary: Summary, timeout: float | None) -> render.Json:
         async with asyncio.timeout(timeout):
             state, managers = await control.read_state_and_managers()
-        now = max(self._context.clock.now(), state.at)
+        wall = self._context.clock.now()
+        now = max(wall, state.at)
         message: render.Json = {"version": state.version, "at": now}
-        for count, (table, key, row) in enumerate(summary.update(now, state, managers), 1):
+        for count, (table, key, row) in enumerate(summary.update(now, state, managers, wall), 1):
             message.setdefault(table, {})[key] = row
             if count % ROWS_PER_STEP == 0:
                 await asyncio.sleep(0)

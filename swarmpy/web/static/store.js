@@ -2,7 +2,7 @@
 
 import { request, sleep, stream } from "./api.js";
 
-const TABLES = ["nodes", "services", "tasks", "networks", "secrets", "configs"];
+const TABLES = ["nodes", "services", "tasks", "networks", "secrets", "configs", "problems"];
 const MAX_EVENTS = 500;
 const RETRY_DELAY = 1000;
 const collator = new Intl.Collator("en", { numeric: true });

@@ -75,8 +75,9 @@ async def test_service_recovers_without_a_change_to_the_cluster(rig: Rig) -> Non
     summary, (state, managers) = Summary(), await rig.control.read_state_and_managers()
     rows = {name: row for _, name, row in summary.update(state.at, state, managers)}
     assert rows[key]["failing"] == "failed 1 time, last exit code 3"
-    [(_, name, row)] = summary.update(state.at + 60 * SECOND, state, managers)
-    assert (name, row["failing"]) == (key, "")
+    assert rows[f"service/{key}"]["label"] == rows[key]["status"]["label"] == "Failing"
+    [(_, name, row), problem] = summary.update(state.at + 60 * SECOND, state, managers)
+    assert (name, row["failing"], problem) == (key, "", ("problems", f"service/{key}", None))
 
 
 async def change_something(rig: Rig, rng: random.Random) -> None:

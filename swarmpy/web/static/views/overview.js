@@ -85,7 +85,7 @@ function problemsCard(listing) {
   const row = (problem) =>
     h(
       "li",
-      { key: problem.href, "data-item": true, tabindex: -1 },
+      { key: problem.id, "data-item": true, tabindex: -1 },
       h("div.grow", h("a", { href: problem.href }, problem.name), problem.detail && h("p", capitalize(problem.detail))),
       badge(problem),
     );

@@ -1,0 +1,104 @@
+"""The status of nodes, and the problems of nodes and of the quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Set
+
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Node
+from swarmpy.plan.features import stall_reason
+from swarmpy.plan.problems.model import Facts, Problem, Status
+from swarmpy.state.snapshot import ClusterState
+
+
+def managers_of(state: ClusterState) -> list[Node]:
+    """Return the Raft members, sorted by ID."""
+    return [node for node in state.nodes if node.manager_address]
+
+
+def majority(managers: int) -> int:
+    """Return how many of this many managers are a quorum."""
+    return managers // 2 + 1
+
+
+def manager_role(state: ClusterState, node: Node, leader: str | None, reachable: Set[str]) -> str:
+    """Return leader, reachable or unreachable, or "" if the node is no Raft member."""
+    if node.id == leader:
+        return "leader"
+    if not node.manager_address:
+        return ""
+    return "reachable" if node.id in reachable and not _stall(state, node) else "unreachable"
+
+
+def fault(state: ClusterState, node: Node, role: str) -> str:
+    """Return why a node with this `manager_role` cannot start tasks or apply the Raft log, or ""."""
+    return node.description.problem or (_stall(state, node) if role == "unreachable" else "")
+
+
+def _stall(state: ClusterState, node: Node) -> str:
+    return stall_reason(state.cluster.feature_level if state.cluster else 0, node.description)
+
+
+def node_status(state: ClusterState, node: Node, role: str) -> Status:
+    """Return the status of a node with this `manager_role`."""
+    if node.status.state != NodeState.READY:
+        is_down = node.status.state == NodeState.DOWN
+        label = node.status.state.api_name.capitalize()
+        return Status("bad" if is_down else "warn", label, node.status.message)
+    reason = fault(state, node, role)
+    if role == "unreachable":
+        return Status("warn", "Unreachable", reason or "the leader cannot reach this manager")
+    if reason:
+        return Status("warn", "Degraded", reason)
+    if node.view.availability == "active":
+        return Status("ok", "Ready")
+    return Status("idle", "Drain" if node.view.availability == "drain" else "Paused")
+
+
+def node_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the nodes that are down, unreachable or unable to start tasks."""
+    for node in facts.state.nodes:
+        status = node_status(
+            facts.state, node, manager_role(facts.state, node, facts.leader, facts.reachable)
+        )
+        if status.severity is None:
+            continue
+        fix = f"run 'swarmpy doctor' on {node.hostname}"
+        if node.status.state == NodeState.DOWN:
+            demote = f"'swarmpy node demote {node.hostname}' and " if node.manager_address else ""
+            fix = f"start it, or remove it with {demote}'swarmpy node rm {node.hostname}'"
+        yield Problem(
+            kind="node",
+            subject=node.id,
+            name=node.hostname,
+            severity=status.severity,
+            label=status.label,
+            detail=status.detail,
+            fix=fix,
+            link=f"nodes/{node.id}",
+        )
+
+
+def quorum_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield a problem if there are several managers and none of them may fail."""
+    managers = managers_of(facts.state)
+    missing = [
+        node
+        for node in managers
+        if manager_role(facts.state, node, facts.leader, facts.reachable) == "unreachable"
+    ]
+    reachable = len(managers) - len(missing)
+    if len(managers) < 2 or reachable > majority(len(managers)):
+        return
+    names = ", ".join(sorted(node.hostname for node in missing))
+    yield Problem(
+        kind="quorum",
+        subject="cluster",
+        name="Cluster",
+        severity="warning",
+        label="Quorum at risk",
+        detail=f"{reachable} of {len(managers)} managers reachable; one more failure loses quorum",
+        fix=f"bring back or replace {names}" if missing else "add a manager with 'swarmpy node promote NODE'",
+        link="nodes",
+        node_id=missing[0].id if missing else "",
+    )

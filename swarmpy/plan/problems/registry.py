@@ -1,0 +1,36 @@
+"""The registry of problems. docs/design/problems.md explains how to add one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from swarmpy.plan.problems import certificates, nodes, services
+from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
+
+Source = Callable[[Facts], Iterable[Problem]]
+
+PROBLEMS: tuple[Source, ...] = (
+    nodes.quorum_problems,
+    nodes.node_problems,
+    services.service_problems,
+    services.job_problems,
+    services.release_problems,
+    certificates.route_problems,
+    certificates.identity_problems,
+)
+"""What is wrong now. These run several times a second, so they must not visit every task."""
+
+
+def find_problems(facts: Facts, *, superseded: bool = False) -> list[Problem]:
+    """Return the current problems, worst first. `superseded` includes events that no longer matter."""
+    found = (problem for source in PROBLEMS for problem in source(facts))
+    return worst_first(problem for problem in found if superseded or not problem.superseded)
+
+
+def worst_first(problems: Iterable[Problem]) -> list[Problem]:
+    """Sort by severity, then causes before their effects, then by name."""
+    causes = ("quorum", "node")
+    return sorted(
+        problems,
+        key=lambda item: (SEVERITIES.index(item.severity), item.kind not in causes, item.name, item.key),
+    )

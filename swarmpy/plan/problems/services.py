@@ -1,0 +1,226 @@
+"""The status of services, and the problems of services, scheduled jobs and releases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan.cron import runs
+from swarmpy.plan.cron.notes import status_line
+from swarmpy.plan.dependencies.conditions import Wait
+from swarmpy.plan.dependencies.release import hold_status
+from swarmpy.plan.diagnostics.failures import find_failing, is_failure
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.problems.model import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.waits import is_blocked
+from swarmpy.state.snapshot import ClusterState
+
+START_LIMIT = 5 * MINUTE
+"""How long a service may be starting, with no task running, before it counts as down."""
+SETTLE_TIME = MINUTE
+"""How long a slot may be without a task, as during a volume move, before that counts as final."""
+LAST_RUN_FAILED = "Last run failed"
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceHealth:
+    """What a service's tasks say about it. Each message is "" if it does not apply."""
+
+    service: Service
+    counts: ServiceProgress
+    finished: int
+    """Slots whose task has exited with 0 and is not restarted."""
+    failing: str
+    pending: str
+    volume_wait: str
+    stopped: str
+    """Why tasks are missing although none is failing or pending."""
+    held: Wait | None
+
+    @property
+    def converged(self) -> bool:
+        """Whether it runs as requested."""
+        return self.counts.converged and not self.held
+
+    @property
+    def volatile(self) -> bool:
+        """Whether it can change as time passes, or with other services."""
+        return bool(self.failing or self.held or not self.counts.converged)
+
+    @property
+    def status(self) -> Status:
+        """The most important thing to say about it."""
+        tone: Literal["warn", "bad"] = "warn" if self.counts.running else "bad"
+        update = self.service.update
+        if self.volume_wait:
+            return Status(tone, "Waiting for a volume", self.volume_wait)
+        if update and update.state.endswith("paused"):
+            return Status(
+                tone, f"{'Update' if update.state == 'paused' else 'Rollback'} paused", update.message
+            )
+        if self.converged and not mode_of(self.service).rolling:
+            return self._ended_job()
+        if self.failing:
+            return Status(
+                "bad" if self.counts.running < self.counts.total else "warn", "Failing", self.failing
+            )
+        if self.pending.startswith("waiting for volume "):
+            return Status("busy", "Starting", self.pending)
+        if self.pending:
+            return Status(tone, "Unschedulable", self.pending)
+        if self.held:
+            return self._hold(self.held)
+        if self.stopped:
+            return Status(tone, "Degraded" if self.counts.running else "Down", self.stopped)
+        return self._progress()
+
+    def _ended_job(self) -> Status:
+        if self.service.runs is None:
+            return Status("idle", "Completed" if self.counts.total else "Idle")
+        last = runs.find(self.service, runs.SUCCEEDED, runs.FAILED)
+        if last and last.reason:
+            return Status("warn", LAST_RUN_FAILED, last.reason)
+        return Status("idle", "Scheduled", status_line(self.service))
+
+    def _hold(self, held: Wait) -> Status:
+        is_first = self.service.awaits_start
+        if held.state == "waiting":
+            return Status("busy", "Waiting to start" if is_first else "Update waiting", held.reason)
+        return Status(
+            "bad" if is_first else "warn", f"{'Start' if is_first else 'Update'} {held.state}", held.reason
+        )
+
+    def _progress(self) -> Status:
+        update, total = self.service.update, self.counts.total
+        if update and update.state in ("updating", "rollback_started"):
+            return Status("busy", "Updating" if update.state == "updating" else "Rolling back")
+        if not mode_of(self.service).rolling:
+            return Status("busy", "Running")
+        if not total:
+            return Status("idle", "No eligible node" if self.service.view.is_global else "Scaled to 0")
+        if self.finished == total:
+            return Status("idle", "Exited")
+        if self.counts.running + self.finished < total:
+            return Status("busy", "Starting")
+        return Status("ok", "Healthy")
+
+
+def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
+    """Examine a service's tasks."""
+    tasks, counts = state.tasks_of(service.id), compute_progress(state, service)
+    failing = None
+    if any(task.not_before or is_failure(task) for task in tasks):
+        failing = find_failing(now, state, service, service_slots(state, service))
+    live = [task for task in tasks if task.desired <= TaskState.RUNNING]
+    finished = 0 if counts.converged else count_finished_slots(state, service)
+    is_short = mode_of(service).rolling and counts.running + finished < counts.total
+    return ServiceHealth(
+        service=service,
+        counts=counts,
+        finished=finished,
+        failing=failing.summary if failing else "",
+        pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
+        volume_wait=next((task.status.err for task in tasks if is_blocked(task)), ""),
+        stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
+        held=hold_status(now, state, service),
+    )
+
+
+def _why_stopped(now: int, tasks: Sequence[Task], live: Sequence[Task], wanted: int) -> str:
+    """Explain missing tasks: the restart policy replaces none, or nothing has started for too long."""
+    if tasks and len(live) < wanted and now - max(task.updated_at for task in tasks) >= SETTLE_TIME:
+        return f"{wanted - len(live)} of {wanted} tasks have stopped and are not being replaced"
+    if not live or any(task.status.state == TaskState.RUNNING for task in live):
+        return ""
+    first = min(live, key=lambda task: task.created_at)
+    if now - first.created_at < START_LIMIT:
+        return ""
+    return f"no task has started within {START_LIMIT // MINUTE} minutes; one is {first.status.state.api_name}"
+
+
+def statuses_of(now: int, state: ClusterState) -> dict[str, Status]:
+    """Return the status of each service, by ID."""
+    return {service.id: assess(now, state, service).status for service in state.services}
+
+
+def service_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the services that are down, failing or stuck."""
+    for key, status in facts.statuses.items():
+        if status.severity is None or status.label == LAST_RUN_FAILED:
+            continue
+        service = facts.state.services[key]
+        if service.runs is not None and status.label == "Failing":
+            continue  # the run's outcome is reported instead
+        yield Problem(
+            kind="service",
+            subject=key,
+            name=service.name,
+            severity=status.severity,
+            label=status.label,
+            detail=status.detail,
+            fix=f"see 'swarmpy explain {service.name}'",
+            link=f"services/{key}",
+            stack=history.stack_of(service),
+            node_id="" if status.label == "Failing" else _lost_node(facts.state, service),
+        )
+
+
+def _lost_node(state: ClusterState, service: Service) -> str:
+    """Return the ID of a node that went down with a task or a volume of the service, or ""."""
+    for node in state.nodes:
+        if is_reachable(node):
+            continue
+        lost = (task for task in state.tasks_on(node.id) if task.status.state <= TaskState.RUNNING)
+        users = (user.service for volume in state.volumes_on(node.id) for user in volume.users)
+        if any(task.service_id == service.id for task in lost) or service.name in users:
+            return node.id
+    return ""
+
+
+def job_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the scheduled jobs whose last run failed. That lasts until a run succeeds."""
+    for service in facts.state.indexes["service", "scheduled"].get("", {}).values():
+        last = runs.find(service, runs.SUCCEEDED, runs.FAILED)
+        if last is not None and last.state == runs.FAILED:
+            yield Problem(
+                kind="job",
+                subject=service.id,
+                name=service.name,
+                severity="warning",
+                label=LAST_RUN_FAILED,
+                detail=last.reason,
+                fix=f"see 'swarmpy service logs {service.name}', then 'swarmpy service run {service.name}'",
+                link=f"services/{service.id}",
+                stack=history.stack_of(service),
+                delay=0,
+            )
+
+
+def release_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the releases that failed recently. An automatic rollback does not supersede one."""
+    for release in facts.state.releases.rows.values():
+        if release.state != "failed" or facts.now - release.ended_at > EVENT_LIFETIME:
+            continue
+        later = [
+            item for item in history.releases_of(facts.state, release.stack) if item.number > release.number
+        ]
+        yield Problem(
+            kind="release",
+            subject=release.id,
+            name=release.stack,
+            severity="warning",
+            label=f"Release {release.number} failed",
+            detail=release.reason,
+            fix=f"see 'swarmpy stack history {release.stack}', then deploy again or roll back",
+            link=f"stacks/{release.stack}/releases",
+            stack=release.stack,
+            occurred_at=release.ended_at,
+            superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),
+        )
