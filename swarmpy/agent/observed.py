@@ -12,6 +12,7 @@ from swarmpy.model.objects import Attachment, TaskStatus
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks.container import NODE_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Container, Create
+from swarmpy.plan.disks.logs import is_unlimited
 from swarmpy.ports import ObservedContainer
 
 
@@ -40,6 +41,7 @@ def to_container(container: ObservedContainer) -> Container:
         ports=container.ports,
         image_volumes=container.image_volumes,
         exposed_ports=container.exposed_ports,
+        unlimited_logs=is_unlimited(container.log_driver),
         written_volumes=container.written_volumes,
         networks=tuple(name for name, _ in container.networks),
     )

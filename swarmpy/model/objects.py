@@ -14,6 +14,7 @@ from typing import Literal, get_args
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.network.host_usage import HostUsage
@@ -142,6 +143,9 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The volume affinity if no label sets one; "" in a cluster from before 0.3.0. It is not in the spec,
     because some clients send a spec without its labels.
     """
+    disk_threshold: int = 0
+    log_rotation: bool = False
+    """Like `disk_threshold`, off in a cluster from before 0.3.0. Read both with `plan.disks.settings`."""
     acme: AcmeAccount | None = None
     internal_ca: InternalCA | None = None
     api: ApiListener | None = None
@@ -213,6 +217,8 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The ports, addresses and routes that the host uses apart from swarmpy; None if not reported."""
     devices: DeviceAccess | None = None
     """None if the node allows neither devices nor privileged tasks."""
+    disk: DiskPressure | None = None
+    """Set while a disk of the Engine or of swarmpy is filling up."""
     unconfirmed: bool = False
     """Whether the node has not reported its tasks since the cluster was restored. Only the leader sets it. It
     is part of the description so that older managers can read the node.
@@ -602,6 +608,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """Paths of the running container's volumes that only its image declares."""
     exposed_ports: tuple[int, ...] = ()
     """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
+    unlimited_logs: bool = False
+    """Whether the running container's log file is never rotated."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):

@@ -69,6 +69,7 @@ ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
 USERS = Feature("users and the API listener", 2)
 RELEASES = Feature("stack releases", 2)
+DISKS = Feature("disk thresholds and log defaults", 2)
 CANARIES = Feature("canaries and paused updates", 2)
 
 LABEL_FEATURES = {

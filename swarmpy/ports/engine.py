@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports.system import Instant
 
@@ -73,6 +74,8 @@ class ObservedContainer:
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
     exposed_ports: tuple[int, ...] = ()
     """Its exposed TCP ports, sorted."""
+    log_driver: LogDriver = field(default_factory=LogDriver)
+    """Its log settings, including the Engine's defaults."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.disks import DiskPressure
 from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.objects import DeviceAccess, NodeDescription, PortStatus, Resource, TaskStatus
 from swarmpy.state.changes import Batch
@@ -26,6 +27,7 @@ from swarmpy.state.serialization import SnapshotChunk
 STORED_FIELDS_FILE = Path(__file__).with_name("kept.txt")
 NODE_REPORTED = {
     DeviceAccess,
+    DiskPressure,
     NodeDescription,
     TaskStatus,
     PortStatus,

@@ -10,6 +10,7 @@ import struct
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
+from swarmpy.model.specs import LogDriver
 from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.ports import ContainerPorts, EngineError, EngineUnavailableError, LogFrame, ObservedContainer
 
@@ -94,8 +95,13 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         ),
         image_volumes=_image_volumes(inspected),
         exposed_ports=_exposed_ports((inspected.get("Config") or {}).get("ExposedPorts") or {}),
+        log_driver=_log_driver((inspected.get("HostConfig") or {}).get("LogConfig") or {}),
         **_network_fields(inspected.get("NetworkSettings") or {}),
     )
+
+
+def _log_driver(config: Mapping[str, Any]) -> LogDriver:
+    return LogDriver(name=str(config.get("Type") or ""), options=dict(config.get("Config") or {}))
 
 
 def _exposed_ports(exposed: Iterable[str]) -> tuple[int, ...]:

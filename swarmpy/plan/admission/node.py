@@ -230,6 +230,8 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
         description = replace(description, host=host_usage.sanitize(description.host))
     if description.devices is not None and description.devices != node.description.devices:
         description = replace(description, devices=devices.sanitize(description.devices))
+    if description.disk is not None:
+        description = replace(description, disk=description.disk.sanitized())
     updated = replace(node, status=new_status, description=description)
     if updated == node:
         return [], Result(id=node.id)

@@ -69,6 +69,7 @@ class Container(msgspec.Struct, frozen=True):
     image_volumes: tuple[str, ...] = ()
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
+    unlimited_logs: bool = False
 
     @property
     def task_id(self) -> str:

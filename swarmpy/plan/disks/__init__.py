@@ -1,0 +1,1 @@
+"""Decisions about disk space: thresholds, which images to remove, and limits on logs."""

@@ -1,0 +1,72 @@
+"""The cluster's disk threshold, log rotation and default log driver, and their admission.
+
+The first two are set with labels of the cluster spec. Admission copies them into the cluster object, because
+some clients send a spec without its labels, which must not turn anything on or off.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import disks as label
+from swarmpy.model.objects import Cluster
+from swarmpy.model.specs import LogDriver
+from swarmpy.plan import features
+from swarmpy.state.snapshot import ClusterState
+
+
+def threshold(state: ClusterState) -> int:
+    """Return the percentage of a disk past which nodes remove images, or 0 if they never do."""
+    if state.cluster is None:
+        return 0
+    with suppress(KeyError, ValueError):  # an older leader stores any label, and does not copy it
+        return label.parse_threshold(state.cluster.view.labels[label.THRESHOLD_LABEL])
+    return state.cluster.disk_threshold
+
+
+def rotates_logs(state: ClusterState) -> bool:
+    """Return whether logs without options of their own are rotated."""
+    if state.cluster is None:
+        return False
+    with suppress(KeyError, ValueError):
+        return label.parse_rotation(state.cluster.view.labels[label.ROTATION_LABEL])
+    return state.cluster.log_rotation
+
+
+def default_log_driver(state: ClusterState) -> LogDriver | None:
+    """Return the log driver of tasks whose service sets none."""
+    driver = state.cluster.view.task_defaults.log_driver if state.cluster else None
+    return driver if driver and driver.name else None
+
+
+def admit(state: ClusterState, cluster: Cluster) -> Cluster:
+    """Return the new cluster object with the settings of its spec in effect. Raises ClusterError."""
+    labels, driver, updated = cluster.view.labels, cluster.view.task_defaults.log_driver, cluster
+    try:
+        if label.THRESHOLD_LABEL in labels:
+            updated = replace(updated, disk_threshold=label.parse_threshold(labels[label.THRESHOLD_LABEL]))
+        if label.ROTATION_LABEL in labels:
+            updated = replace(updated, log_rotation=label.parse_rotation(labels[label.ROTATION_LABEL]))
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    if driver and driver != (state.cluster.view.task_defaults.log_driver if state.cluster else None):
+        _check_new_driver(state, driver)
+    uses_feature = updated.disk_threshold or updated.log_rotation or (driver and driver.name)
+    if uses_feature and features.require(state, [features.DISKS]):
+        updated = replace(updated, feature_level=features.DISKS.level)
+    return updated
+
+
+def _check_new_driver(state: ClusterState, driver: LogDriver) -> None:
+    if driver.options and not driver.name:
+        raise InvalidArgument("TaskDefaults.LogDriver has options but no name: name the driver")
+    level = features.DISKS.level
+    outdated = sorted(node.hostname for node in state.nodes if features.node_level(node.description) < level)
+    if driver.name and outdated:
+        raise FailedPrecondition(
+            f"a default log driver needs swarmpy {features.VERSIONS[level]} or later on every node: upgrade "
+            f"or remove {', '.join(outdated)}"
+        )
