@@ -126,6 +126,28 @@ groups:
           summary: "The tasks of service {{ $labels.service }} keep restarting."
           description: "Run `swarmpy service ps {{ $labels.service }}`."
 
+      - alert: SwarmpyServiceErrors
+        expr: |-
+          sum by (job, service) (rate(swarmpy_service_requests_total{code="5xx"}[5m]))
+          / (sum by (job, service) (rate(swarmpy_service_requests_total[5m])) > 0.1) > 0.05
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service {{ $labels.service }} answers {{ $value | humanizePercentage }} of its requests with 5xx."
+          description: "Run `swarmpy explain {{ $labels.service }}` and `swarmpy service logs {{ $labels.service }}`."
+
+      - alert: SwarmpyServiceSlow
+        expr: |-
+          histogram_quantile(0.95, sum by (job, service, le) (rate(swarmpy_service_request_duration_seconds_bucket[5m]))) > 2.5
+          and sum by (job, service) (rate(swarmpy_service_request_duration_seconds_count[5m])) > 0.1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The p95 latency of service {{ $labels.service }} is {{ $value | humanizeDuration }}."
+          description: "Run `swarmpy stats {{ $labels.service }}`. Exclude services that use long polling from this rule."
+
       - alert: SwarmpyUpdatePaused
         expr: max by (job, stack, service) (swarmpy_service_update_paused) == 1
         for: 5m

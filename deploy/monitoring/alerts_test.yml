@@ -153,6 +153,23 @@ tests:
           - {labels: '{alertname="SwarmpyCertificateNotRenewed"}', value: 1}
           - {labels: '{alertname="SwarmpyCAExpiring"}', value: 1}
 
+  - name: a busy service fails and is slow, and one with hardly any requests is ignored
+    interval: 1m
+    input_series:
+      - {series: 'swarmpy_service_requests_total{job="swarmpy", service="shop", code="2xx"}', values: 0+90x30}
+      - {series: 'swarmpy_service_requests_total{job="swarmpy", service="shop", code="5xx"}', values: 0+10x30}
+      - {series: 'swarmpy_service_requests_total{job="swarmpy", service="idle", code="5xx"}', values: 0+1x30}
+      - {series: 'swarmpy_service_request_duration_seconds_bucket{job="swarmpy", service="shop", le="2.5"}', values: 0+90x30}
+      - {series: 'swarmpy_service_request_duration_seconds_bucket{job="swarmpy", service="shop", le="5.0"}', values: 0+100x30}
+      - {series: 'swarmpy_service_request_duration_seconds_bucket{job="swarmpy", service="shop", le="+Inf"}', values: 0+100x30}
+      - {series: 'swarmpy_service_request_duration_seconds_count{job="swarmpy", service="shop"}', values: 0+100x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="SwarmpyServiceErrors"}', value: 1}
+          - {labels: '{alertname="SwarmpyServiceSlow"}', value: 1}
+
   - name: a route's certificate is not renewed
     interval: 1m
     input_series:

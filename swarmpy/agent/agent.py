@@ -43,6 +43,7 @@ from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
+from swarmpy.model.streams import traffic
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
@@ -262,6 +263,10 @@ class Agent:
         lost = len(self._lost_peers())
         return NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager)
 
+    async def request_totals(self) -> Mapping[str, traffic.Versions]:
+        """Return what this node's proxy has served, by service name."""
+        return await self._network.routes.totals()
+
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""
         return self._session.claim()
@@ -390,9 +395,10 @@ class Agent:
     # ------------------------------------------------------------ components
 
     def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
-        """Return the stream handlers that report on the tasks' containers and bind sources."""
+        """Return the stream handlers that report on the tasks' containers, requests and bind sources."""
         engine, find = self._engine, self._worker.container_of
         handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
+        handlers[traffic.READ] = self._network.routes.serve_totals
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
     def _image_components(

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
-from swarmpy.ports import NetworkPorts
+from swarmpy.model.streams import traffic
+from swarmpy.ports import Body, Channel, NetworkPorts
 from swarmpy.ports.routes import Proxy, ProxyError
 
 if TYPE_CHECKING:
@@ -26,6 +30,8 @@ CHECK_INTERVAL = 0.5
 """Seconds between checks that the proxy is running, and of the requests to draining tasks."""
 MAX_RETRY_INTERVAL = 10.0
 """Seconds between attempts after repeated failures."""
+COUNT_TIMEOUT = 2.0
+"""Seconds for reading the proxy's counters."""
 
 
 class RouteProxy:
@@ -43,6 +49,7 @@ class RouteProxy:
         self.problems: tuple[str, ...] = ()
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, ProxyConfig] | None = None
+        self._counted: Mapping[str, traffic.Versions] = {}
         self._seq = self._session_number = 0
         self._wake, self._interval = asyncio.Event(), CHECK_INTERVAL
 
@@ -128,6 +135,26 @@ class RouteProxy:
         for problem in sorted(set(problems) - set(self.problems)):
             logger.warning("route proxy problem: error=%s", problem)
         self.problems = problems
+
+    async def _count(self) -> dict[str, traffic.Versions]:
+        try:
+            async with asyncio.timeout(COUNT_TIMEOUT):
+                self._counted = await self.proxy.counters() if self.proxy else {}
+        except TimeoutError:
+            raise Unavailable(f"its proxy did not answer within {COUNT_TIMEOUT:g} s") from None
+        except ProxyError as error:
+            raise Unavailable(str(error)) from None
+        return dict(self._counted)
+
+    async def totals(self) -> Mapping[str, traffic.Versions]:
+        """Return the requests by service name, or the last reading if the proxy does not answer."""
+        with suppress(Unavailable):
+            await self._count()
+        return self._counted
+
+    async def serve_totals(self, channel: Channel, _body: Body) -> None:
+        """Serve the stream `traffic.READ`."""
+        await channel.send(msgspec.to_builtins(traffic.Totals(await self._count())))
 
     async def wipe(self) -> None:
         """Stop the proxy and delete its certificates. The tables must have been cleared."""

@@ -40,6 +40,7 @@ from swarmpy.api.resources.summary import SummaryApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
+from swarmpy.api.resources.traffic import TrafficApi
 from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
@@ -193,6 +194,7 @@ class ApiServer:
             RebalanceApi(context),
             SummaryApi(context),
             StatsApi(context),
+            TrafficApi(context),
             VolumesApi(context),
             ImagesApi(context),
             InfoApi(context),

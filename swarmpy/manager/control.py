@@ -22,6 +22,7 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.roles import NOT_RAFT_MEMBER
 from swarmpy.manager.store import Store, Watcher
 from swarmpy.manager.streams import StreamBroker
+from swarmpy.manager.traffic import TrafficMeter
 from swarmpy.manager.usage import UsageCollector
 from swarmpy.manager.writer import Writer
 from swarmpy.model import codec
@@ -31,6 +32,7 @@ from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_fro
 from swarmpy.model.ids import node_id_of, random_id
 from swarmpy.model.network.diagnostics import NetworkSyncStatus
 from swarmpy.model.objects import Node, Task
+from swarmpy.model.streams.traffic import Traffic
 from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.ports import (
@@ -83,6 +85,7 @@ class ManagerControl:
         self._log, self._store, self._writer, self._streams = log, store, writer, streams
         self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
         self._usage = UsageCollector(self.open_stream)
+        self._traffic = TrafficMeter(self.open_stream)
 
     # ------------------------------------------------------------ ControlPlane
 
@@ -158,6 +161,10 @@ class ManagerControl:
     async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
         """Sample the resource usage of `tasks` on their nodes."""
         return await self._usage.collect(state, tasks)
+
+    async def traffic(self, state: ClusterState) -> Traffic:
+        """Return the recent requests through routes, on all nodes."""
+        return await self._traffic.recent(state)
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are placed where they are, or why they are not running."""

@@ -1,4 +1,4 @@
-"""Value types of a node's HTTP proxy: its desired configuration, its counters and its access log."""
+"""Value types of a node's HTTP proxy: its desired configuration and its access log."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.labels.routes import Route, Settings
 
-LATENCY_BOUNDS_MS = (5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000)
-"""Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
+CANARY_SUFFIX = ".canary"
+"""Ends the name of the backend for a route's canary tasks."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -50,19 +50,6 @@ class ProxyConfig:
     backends: tuple[Backend, ...]
     certificates: Certificates | None = None
     """None while they are unknown, as after a restart of the daemon. The proxy then keeps those it has."""
-
-
-@dataclass(frozen=True, slots=True)
-class BackendCounters:
-    """A backend's totals on one node. They survive reloads, but may restart with the daemon or the proxy."""
-
-    service: str
-    route: str
-    """HOST[/PATH]."""
-    responses: tuple[int, ...] = (0,) * 5
-    """Responses by status class, 1xx to 5xx, including those that the proxy made itself."""
-    latency: tuple[int, ...] = (0,) * (len(LATENCY_BOUNDS_MS) + 1)
-    """The tasks' responses by the time until their headers arrived; see LATENCY_BOUNDS_MS. Not cumulative."""
 
 
 @dataclass(frozen=True, slots=True)

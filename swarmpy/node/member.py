@@ -18,6 +18,7 @@ from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
+from swarmpy.model.streams.traffic import Versions
 from swarmpy.node import addresses, reconnect
 from swarmpy.node.address_monitor import AddressMonitor, NodeAddress
 from swarmpy.node.autolock import Autolock
@@ -184,6 +185,10 @@ class ClusterMember:
     def metrics(self) -> NodeMetrics:
         """Return this node's measurements."""
         return self._agent.metrics(self._manager.metrics() if self._manager else None)
+
+    async def request_totals(self) -> Mapping[str, Versions]:
+        """Return what this node's proxy has served, by service name."""
+        return await self._agent.request_totals()
 
     def _manager_addresses(self, own_address: str) -> list[tuple[str, str]]:
         known = self._agent.managers or self.record.managers

@@ -19,6 +19,7 @@ from swarmpy.model.errors import (
     error_from_name,
 )
 from swarmpy.model.objects import StandaloneContainer
+from swarmpy.model.streams.traffic import Versions
 from swarmpy.node import addresses, bootstrap, preflight, reconnect, record, restore
 from swarmpy.node.address_monitor import NodeAddress
 from swarmpy.node.autolock import LOCKED, LockedEndpointHandler
@@ -138,6 +139,10 @@ class Node:
     def metrics(self) -> NodeMetrics | None:
         """Return this node's measurements, or None if it is in no cluster."""
         return self._member.metrics() if self._member else None
+
+    async def request_totals(self) -> Mapping[str, Versions]:
+        """Return what this node's proxy has served, by service name."""
+        return await self._member.request_totals() if self._member else {}
 
     async def start(self) -> None:
         """Resume the membership stored on disk, if any.

@@ -12,6 +12,7 @@ import msgspec
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus
 from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
+from swarmpy.model.streams.traffic import Traffic, Versions
 from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.ports.engine import LogQuery
@@ -105,6 +106,9 @@ class ControlPlane(Protocol):
 
     async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
         """Sample the resource usage of `tasks`. Nodes that fail or are slow are named in the result."""
+
+    async def traffic(self, state: ClusterState) -> Traffic:
+        """Return the recent requests through routes. Nodes that fail or are slow are named in the result."""
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are or are not scheduled; see plan/explain."""
@@ -207,6 +211,9 @@ class LocalNode(Protocol):
 
     def metrics(self) -> NodeMetrics | None:
         """Return this node's measurements, or None if it is in no cluster. Needs no quorum."""
+
+    async def request_totals(self) -> Mapping[str, Versions]:
+        """Return what this node's proxy has served, by service name. Needs no quorum."""
 
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""

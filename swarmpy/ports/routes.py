@@ -6,7 +6,8 @@ from collections.abc import AsyncGenerator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from swarmpy.model.routes import AccessEntry, BackendCounters, ProxyConfig
+    from swarmpy.model.routes import AccessEntry, ProxyConfig
+    from swarmpy.model.streams.traffic import Versions
 
 
 class ProxyError(Exception):
@@ -40,8 +41,8 @@ class Proxy(Protocol):
     async def busy_tasks(self) -> frozenset[str]:
         """Return the IDs of the tasks that are no longer servers but still have requests in progress."""
 
-    async def counters(self) -> Mapping[str, BackendCounters]:
-        """Return the counters by backend name; empty if the proxy is not running."""
+    async def counters(self) -> Mapping[str, Versions]:
+        """Return the totals by service name. They only grow, until the service has no route or `stop`."""
 
     def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """Yield the latest requests in the order in which they finished and, with `follow`, later ones."""

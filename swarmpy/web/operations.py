@@ -56,6 +56,12 @@ async def service_stats(upstream: Upstream, service_id: str) -> Json:
     return stats
 
 
+async def service_traffic(upstream: Upstream, service_id: str) -> Json:
+    """Return the recent request rate, errors and latency of a service with routes."""
+    traffic: Json = await upstream.get("/swarmpy/v1/traffic", service=service_id)
+    return traffic
+
+
 async def volumes(upstream: Upstream) -> Json:
     """Return the volumes of all nodes."""
     listed = await upstream.get("/swarmpy/v1/volumes")
@@ -132,6 +138,7 @@ Action = Callable[[Upstream, str, Json], Awaitable[Json]]
 QUERIES: dict[str, Query] = {
     "services/{id}": service_details,
     "services/{id}/stats": service_stats,
+    "services/{id}/traffic": service_traffic,
     "stacks/{stack}/releases": releases.history,
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,

@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     Task,
     TaskStatus,
 )
+from swarmpy.model.streams.traffic import Counts, Traffic, Versions
 from swarmpy.model.streams.usage import Usage
 from swarmpy.pki import ca, tokens
 from swarmpy.plan.admission import network
@@ -215,8 +216,13 @@ class FakeControl:
     def open_stream(self, node: Node, kind: str, params: Any) -> Any:
         raise Unavailable(f"node {node.hostname} is not reachable: this cluster has no agents")
 
+    recent_traffic = Traffic()
+
     async def usage(self, state: ClusterState, tasks: Iterable[Task]) -> Usage:
         return await UsageCollector(self.open_stream).collect(state, tasks)
+
+    async def traffic(self, state: ClusterState) -> Traffic:
+        return self.recent_traffic
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         if state.service_named(reference) is None:
@@ -259,6 +265,9 @@ class FakeLocal:
 
     def view(self) -> NodeView:
         return self.shown
+
+    async def request_totals(self) -> dict[str, Versions]:
+        return {"web": Versions(Counts.of([0, 7, 0, 0, 1, 5, 2, *[0] * 17, 1]))}
 
     def metrics(self) -> None:
         return None

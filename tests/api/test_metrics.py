@@ -83,6 +83,14 @@ async def test_the_leader_reports_the_cluster(leader_text: str) -> None:
     assert buckets == [1] * 8 + [2] * 5 + [3]
 
 
+async def test_a_worker_reports_the_requests_through_its_proxy(rig: Rig) -> None:
+    become(rig, None)
+    text, name = await scrape(rig), "swarmpy_service_request_duration_seconds"
+    assert values(text, "swarmpy_service_requests_total", service="web", version="stable") == [0, 7, 0, 0, 1]
+    assert values(text, f"{name}_bucket") == [5, *[7] * 18, 8]
+    assert values(text, f"{name}_bucket", le="0.005") + values(text, f"{name}_count") == [5, 8]
+
+
 async def test_other_nodes_report_only_themselves_and_need_no_quorum_or_engine(rig: Rig) -> None:
     await rig.create()
     await rig.engine.stop()

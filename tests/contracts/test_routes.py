@@ -128,8 +128,8 @@ async def test_counters_and_the_access_log_survive_a_reload(site):
     await site.get("a.test", "/one")
     await site.apply({A: "", "b.test": "t2"})
     await site.get("a.test", "/two")
-    counters = next(one for one in (await site.proxy.counters()).values() if one.route == "a.test")
-    assert (counters.service, counters.responses, sum(counters.latency)) == ("web", (0, 1, 0, 0, 1), 1)
+    counts = (await site.proxy.counters())["web"].stable
+    assert (counts.responses, sum(counts.latency)) == ((0, 1, 0, 0, 1), 1)
     logged = [
         (e.host, e.path, e.status, e.service, e.task_id) async for e in site.proxy.access_log(follow=False)
     ]
@@ -173,6 +173,35 @@ async def test_it_is_unprivileged_adopted_with_its_certificates_and_restarted(si
         await asyncio.sleep(0.01)
     await site.apply({"a.test": "t2"})
     assert {(await site.curl("https://a.test")).task for _ in range(4)} == {"t2"}
+
+
+@root
+async def test_counters_only_grow_across_reloads_and_restarts_of_the_daemon_or_the_proxy(site):
+    async def served(routes):
+        await site.apply(routes)
+        await site.get("a.test")
+        counts = (await site.proxy.counters())["web"].stable
+        return counts.requests, sum(counts.latency)
+
+    assert await served({A: "t1", "b.test,tls=off": "t1"}) == (1, 1)
+    await site.get("b.test")
+    assert await served({A: "t1"}) == (3, 3), "a removed route's requests remain its service's"
+    site.proxy = HAProxy(site.directory)
+    assert await served({A: "t1"}) == (4, 4)
+    site.process.kill()
+    site.proxy = HAProxy(site.directory)
+    assert await served({A: "t1"}) == (5, 5)
+
+
+@root
+async def test_a_slow_response_is_counted_in_a_later_bucket(site):
+    await site.apply({A: "t1"})
+    slow = asyncio.create_task(site.get("a.test", "/slow"))
+    await site.entered.wait()
+    await asyncio.sleep(0.12)
+    site.release.set()
+    await slow
+    assert (await site.proxy.counters())["web"].stable.percentile(0.01) > 100
 
 
 @root

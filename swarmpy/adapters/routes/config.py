@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from swarmpy.model.labels.routes import AUTO, DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT, OFF, Route, Settings
-from swarmpy.model.routes import LATENCY_BOUNDS_MS, Backend, ProxyConfig, Server
+from swarmpy.model.routes import Backend, ProxyConfig, Server
+from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 from swarmpy.ports.routes import ProxyError
 
 MAIN_FILE, WORKER_SOCKET = "haproxy.cfg", "run/worker.sock"
@@ -71,6 +72,7 @@ def render(
     routes = [backend.route for backend in config.backends]
     files = {
         "routes.map": _route_map(config.backends),
+        "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
         "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
         "certificates.list": "".join(
             f"{word(path)} {word(host)}\n" for host, path in sorted(certificates.items())
@@ -82,7 +84,7 @@ def render(
         *_HANDOVER_RULES,
         *_forwarded_headers(config.settings),
         *_dispatch(directory, thumbprint),
-        *_latency(),
+        *_latency(directory),
         *_handover_backend(directory),
         f"backend {NO_ROUTE}",
         f" http-request return status 404 content-type text/html string '{_NOT_FOUND}'",
@@ -194,13 +196,11 @@ def _dispatch(directory: str, thumbprint: str) -> Iterator[str]:
     yield f" default_backend {NO_ROUTE}"
 
 
-def _latency() -> Iterator[str]:
+def _latency(directory: str) -> Iterator[str]:
     """Count responses in a stick table, under the key BACKEND/BUCKET."""
     yield " http-response allow unless { var(txn.start) -m found }"
-    yield " http-response set-var(txn.elapsed) date(0,ms),sub(txn.start)"
-    yield " http-response set-var(txn.bucket) int(0)"
-    for bucket, bound in enumerate(LATENCY_BOUNDS_MS, 1):
-        yield f" http-response set-var(txn.bucket) int({bucket}) if {{ var(txn.elapsed) -m int gt {bound} }}"
+    bucket = f"map_int({directory}/latency.map,{len(LATENCY_BOUNDS_MS)})"  # the first range that matches
+    yield f" http-response set-var(txn.bucket) date(0,ms),sub(txn.start),{bucket}"
     yield f" http-response track-sc0 be_name,concat(/,txn.bucket) table {LATENCY_TABLE}"
     yield f"backend {LATENCY_TABLE}"
     yield " stick-table type string len 128 size 1m store http_req_cnt"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -18,8 +18,10 @@ from typing import TypeVar
 
 from swarmpy.adapters.routes import certificates, runtime
 from swarmpy.adapters.routes import config as files
+from swarmpy.adapters.routes.counters import RequestTotals
 from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.model.routes import LATENCY_BOUNDS_MS, AccessEntry, Backend, BackendCounters, ProxyConfig, Server
+from swarmpy.model.routes import AccessEntry, Backend, ProxyConfig, Server
+from swarmpy.model.streams.traffic import Versions
 from swarmpy.ports.routes import ProxyError
 
 T = TypeVar("T")
@@ -47,7 +49,7 @@ class HAProxy:
         self._retired: dict[int, set[runtime.ServerKey]] = {}
         """By worker, the servers that are no longer wanted but still have connections."""
         self._silent_since: float | None = None
-        self._earlier_counts = Counter[tuple[str, str]]()
+        self._totals = RequestTotals(directory)
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
 
     async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
@@ -115,10 +117,10 @@ class HAProxy:
 
     async def _reload(self, generation: str) -> None:
         await _in_thread(self._process.check)
-        counts, log = await self._read_counts(), await runtime.ask(self._worker_socket, _SHOW_LOG)
+        log = await runtime.ask(self._worker_socket, _SHOW_LOG)
+        await self._count()
         await _in_thread(self._process.reload)
         await self._wait_loaded(generation)
-        self._earlier_counts += counts
         self._earlier_log += log
 
     async def _wait_loaded(self, generation: str) -> None:
@@ -143,9 +145,9 @@ class HAProxy:
         """See `Proxy.stop`."""
         async with self._lock:
             self._written, self._synced, self._retired = None, None, {}
-            self._earlier_counts.clear()
             self._earlier_log.clear()
             await _in_thread(self._process.remove)
+            self._totals = RequestTotals(self._process.directory)
 
     # ------------------------------------------------------------ servers
 
@@ -202,27 +204,19 @@ class HAProxy:
 
     # ------------------------------------------------------------ reports
 
-    async def _read_counts(self) -> Counter[tuple[str, str]]:
-        return runtime.parse_counters(
-            await runtime.ask(self._worker_socket, "show stat -1 2 -1"),
-            await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}"),
-        )
+    async def _count(self) -> None:
+        worker, _ = await self._identify()
+        stats = await runtime.ask(self._worker_socket, "show stat -1 2 -1")
+        table = await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}")
+        if (await self._identify())[0] == worker:  # otherwise the replies may be cut short, or another's
+            self._totals.record(worker, runtime.parse_counters(stats, table))
 
-    async def counters(self) -> Mapping[str, BackendCounters]:
+    async def counters(self) -> Mapping[str, Versions]:
         """See `Proxy.counters`. Requests that end in a worker from before a reload are not counted."""
         async with self._lock:
-            if self._written is None or not self._process.pid():
-                return {}
-            counts, backends = self._earlier_counts + await self._read_counts(), self._written[0].backends
-        return {
-            one.name: BackendCounters(
-                one.service,
-                one.route.address,
-                tuple(counts[one.name, f"{status}xx"] for status in range(1, 6)),
-                tuple(counts[one.name, str(bucket)] for bucket in range(len(LATENCY_BOUNDS_MS) + 1)),
-            )
-            for one in backends
-        }
+            if self._process.pid():
+                await self._count()
+            return self._totals.services
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""

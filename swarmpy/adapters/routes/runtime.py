@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import csv
 import re
-from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 from swarmpy.model.routes import AccessEntry
+from swarmpy.model.streams.traffic import BUCKETS, STATUS_CLASSES, Counts
 from swarmpy.ports.routes import ProxyError
 
 TIMEOUT = 5.0
@@ -81,16 +81,18 @@ def parse_sessions(lines: Sequence[str]) -> set[ServerKey]:
     return {(match[1], match[2]) for match in matches if match}
 
 
-def parse_counters(stats: Sequence[str], table: Sequence[str]) -> Counter[tuple[str, str]]:
-    """Parse `show stat` and the latency table into counts by backend and "2xx" or a bucket's number."""
-    counts = Counter[tuple[str, str]]()
-    for row in csv.DictReader(stats):
-        for status in range(1, 6):
-            counts[row["# pxname"], f"{status}xx"] = int(row[f"hrsp_{status}xx"] or 0)
-    for line in table:
-        if match := re.search(r" key=(\S+)/(\d+) .*http_req_cnt=(\d+)", line):
-            counts[match[1], match[2]] = int(match[3])
-    return counts
+def parse_counters(stats: Sequence[str], table: Sequence[str]) -> dict[str, Counts]:
+    """Parse `show stat` and the latency table into the counts of each of the routes' backends."""
+    matches = (re.search(r" key=(\S+) .*http_req_cnt=(\d+)", line) for line in table)
+    latency = {match[1]: int(match[2]) for match in matches if match}
+    return {
+        name: Counts.of(
+            [int(row[f"hrsp_{status}"] or 0) for status in STATUS_CLASSES]
+            + [latency.get(f"{name}/{bucket}", 0) for bucket in range(BUCKETS)]
+        )
+        for row in csv.DictReader(stats)
+        if ":" in (name := row["# pxname"])
+    }
 
 
 def parse_access(line: str) -> AccessEntry | None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import cast
 
 from aiohttp import web
 
 from swarmpy.api.context import Route
 from swarmpy.api.errors import ClientErrorLogAdapter, log
+from swarmpy.model.streams.traffic import Versions
 from swarmpy.ports import LocalNode, NodeView
 from swarmpy.ports.metrics import NodeMetrics
 
@@ -35,14 +36,15 @@ class MetricsApi:
     async def scrape(self, _request: web.BaseRequest) -> web.Response:
         """Render the metrics in a thread, one scrape at a time, so that heartbeats are not delayed."""
         async with self._lock:
-            body = await asyncio.to_thread(_render, self._local.view(), self._local.metrics())
+            requests = await self._local.request_totals()
+            body = await asyncio.to_thread(_render, self._local.view(), self._local.metrics(), requests)
         return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE})
 
 
-def _render(view: NodeView, metrics: NodeMetrics | None) -> bytes:
+def _render(view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions]) -> bytes:
     from swarmpy.api.metrics.families import render
 
-    return render(view, metrics)
+    return render(view, metrics, requests)
 
 
 class MetricsListener:

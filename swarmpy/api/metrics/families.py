@@ -22,6 +22,7 @@ from swarmpy.api.render import service_status
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, STATUS_CLASSES, Versions
 from swarmpy.plan.cron import runs
 from swarmpy.plan.routes import certificates
 from swarmpy.plan.stack import NAMESPACE_LABEL
@@ -33,10 +34,10 @@ Samples = Iterable[tuple[Mapping[str, str], float]]
 """The labels and the value of each series."""
 
 
-def render(view: NodeView, metrics: NodeMetrics | None) -> bytes:
+def render(view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions]) -> bytes:
     """Return the node's metrics in Prometheus's text format."""
     registry = CollectorRegistry()
-    registry.register(_NodeCollector(view, metrics))
+    registry.register(_NodeCollector(view, metrics, requests))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
@@ -45,12 +46,14 @@ def render(view: NodeView, metrics: NodeMetrics | None) -> bytes:
 class _NodeCollector(Collector):
     view: NodeView
     metrics: NodeMetrics | None
+    requests: Mapping[str, Versions]
 
     def collect(self) -> Iterator[Metric]:
         yield from _daemon(self.view)
         if self.metrics is None:
             return
         yield from _agent(self.metrics)
+        yield from _requests(self.requests)
         if (manager := self.metrics.manager) is None:
             return
         yield from _raft(manager)
@@ -85,6 +88,30 @@ def _agent(metrics: NodeMetrics) -> Iterator[Metric]:
     yield _counter(
         "network_drift_repairs", "Repairs of externally modified kernel network state.", metrics.drift_repairs
     )
+
+
+def _requests(totals: Mapping[str, Versions]) -> Iterator[Metric]:
+    """Report this node's proxy. The histogram has no sum, because HAProxy 2.6 cannot add up durations."""
+    rows = [
+        ({"service": name, "version": version}, counts)
+        for name, versions in sorted(totals.items())
+        for version, counts in (("stable", versions.stable), ("canary", versions.canary))
+        if version == "stable" or counts.requests
+    ]
+    responses = (
+        (labels | {"code": code}, count)
+        for labels, counts in rows
+        for code, count in zip(STATUS_CLASSES, counts.responses, strict=True)
+    )
+    yield _counter("service_requests", "Requests through routes, by the class of their status.", responses)
+    name = "swarmpy_service_request_duration_seconds"
+    durations = HistogramMetricFamily(name, "Time until a task's response headers arrived.")
+    bounds = [*(str(bound / 1000) for bound in LATENCY_BOUNDS_MS), "+Inf"]
+    for labels, counts in rows:
+        for bound, count in zip(bounds, accumulate(counts.latency), strict=True):
+            durations.add_sample(f"{name}_bucket", labels | {"le": bound}, count)
+        durations.add_sample(f"{name}_count", labels, sum(counts.latency))
+    yield durations
 
 
 def _raft(manager: ManagerMetrics) -> Iterator[Metric]:

@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from bisect import bisect_left
 from collections.abc import AsyncGenerator, Mapping
 
-from swarmpy.model.routes import (
-    LATENCY_BOUNDS_MS,
-    AccessEntry,
-    Backend,
-    BackendCounters,
-    Certificates,
-    ProxyConfig,
-)
+from swarmpy.model.routes import AccessEntry, Backend, Certificates, ProxyConfig
+from swarmpy.model.streams.traffic import BUCKETS, LATENCY_BOUNDS_MS, STATUS_CLASSES, Counts, Versions
 from swarmpy.ports.routes import ProxyError
 
 
@@ -26,8 +20,11 @@ class SimProxy:
         self.certificates = Certificates()
         self.error = ""
         """If set, `apply` fails with it."""
+        self.statuses: dict[str, int] = {}
+        """What tasks answer instead of 200, by task ID."""
         self._in_progress: list[AccessEntry] = []
-        self._log: list[tuple[str, AccessEntry]] = []
+        self._log: list[AccessEntry] = []
+        self._totals: dict[str, Versions] = {}
         self._turn = 0
 
     def in_use(self) -> bool:
@@ -54,16 +51,9 @@ class SimProxy:
         servers = {server.task_id for backend in self._backends() for server in backend.servers}
         return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - servers
 
-    async def counters(self) -> Mapping[str, BackendCounters]:
-        """See `Proxy.counters`. Every response is fast."""
-        classes = Counter((name, entry.status // 100) for name, entry in self._log)
-        return {
-            one.name: BackendCounters(
-                one.service, one.route.address, tuple(classes[one.name, status] for status in range(1, 6)),
-                (classes[one.name, 2], *[0] * len(LATENCY_BOUNDS_MS)),
-            )
-            for one in self._backends()
-        }  # fmt: skip
+    async def counters(self) -> Mapping[str, Versions]:
+        """See `Proxy.counters`."""
+        return {one.service: self._totals.get(one.service, Versions()) for one in self._backends()}
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`."""
@@ -71,13 +61,13 @@ class SimProxy:
         while follow or sent < len(self._log):
             if sent < len(self._log):
                 sent += 1
-                yield self._log[sent - 1][1]
+                yield self._log[sent - 1]
             else:
                 await asyncio.sleep(0.1)
 
     async def stop(self) -> None:
         """See `Proxy.stop`."""
-        self.config, self.certificates, self._log = None, Certificates(), []
+        self.config, self.certificates, self._log, self._totals = None, Certificates(), [], {}
 
     def _backends(self) -> tuple[Backend, ...]:
         return self.config.backends if self.config else ()
@@ -98,7 +88,7 @@ class SimProxy:
         task_id = (
             backend.servers[self._turn % len(backend.servers)].task_id if backend and backend.servers else ""
         )
-        status = 200 if task_id else 503 if backend else 404
+        status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
         entry = AccessEntry(
             0, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
         )
@@ -107,5 +97,15 @@ class SimProxy:
             await asyncio.sleep(seconds)
         finally:
             self._in_progress.remove(entry)
-        self._log.append((backend.name if backend else "", entry))
+        self._log.append(entry)
+        if backend:
+            added = Versions(_counted(entry, seconds))
+            self._totals[backend.service] = self._totals.get(backend.service, Versions()) + added
         return entry
+
+
+def _counted(entry: AccessEntry, seconds: float) -> Counts:
+    values = [0] * (len(STATUS_CLASSES) + BUCKETS)
+    values[entry.status // 100 - 1] = 1
+    values[len(STATUS_CLASSES) + bisect_left(LATENCY_BOUNDS_MS, seconds * 1000)] = int(bool(entry.task_id))
+    return Counts.of(values)

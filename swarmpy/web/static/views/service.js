@@ -1,4 +1,4 @@
-// The page of one service: its rollout, usage and task history, with tabs for placement, logs and settings.
+// The page of one service: its rollout, usage, traffic and task history, with tabs for placement, logs and settings.
 
 import { serviceActions } from "../actions.js";
 import {
@@ -25,6 +25,7 @@ import { LogPanel } from "./logs.js";
 import { portsOf, rolloutMeter } from "./services.js";
 import { settingsPanel } from "./settings.js";
 import { tiles } from "./tiles.js";
+import { trafficCards } from "./traffic.js";
 import { usageCards } from "./usage.js";
 
 const TABS = { "": "Overview", explain: "Explain", logs: "Logs", settings: "Settings" };
@@ -84,6 +85,7 @@ function historyTable(listing, service, tasks) {
 export function serviceView({ id, signal }) {
   const details = poll(`services/${id}`, signal, { interval: 10_000, version: () => store.services.get(id)?.version });
   const usage = usageCards(id, signal);
+  const traffic = trafficCards(id, signal);
   const logs = new LogPanel(id, signal);
   const listing = new Listing("tasks");
 
@@ -94,6 +96,7 @@ export function serviceView({ id, signal }) {
     if (tab === "settings") return data ? settingsPanel(service, data) : loading(error);
     return [
       h("div.thirds", rolloutCard(service), usage()),
+      traffic(),
       card("Task history", listing.filterBox(), data ? historyTable(listing, service, data.tasks) : loading(error)),
     ];
   }

@@ -1,0 +1,82 @@
+"""Traffic sampling: reads the proxies' counters from all nodes on request, and returns their increase."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+
+import msgspec
+
+from swarmpy.manager.usage import OpenStream
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Node
+from swarmpy.model.streams.traffic import READ, Totals, Traffic, Versions
+from swarmpy.plan.features import ROUTES, node_level
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import ask_each
+
+NODE_TIMEOUT = 4.0
+"""Seconds for a node to connect and reply."""
+MIN_PERIOD, MAX_PERIOD = 1.0, 30.0
+"""The range of seconds over which `TrafficMeter` measures."""
+
+
+class TrafficSampler:
+    """Samples for one caller. A node counts only if it answered the previous call too, so that every request
+    in a sample was served between the two calls.
+    """
+
+    def __init__(self, open_stream: OpenStream) -> None:
+        self._open_stream = open_stream
+        self._previous: dict[str, Totals] = {}
+        self._previous_at: float | None = None
+
+    async def sample(self, state: ClusterState) -> Traffic:
+        """Return what the nodes have served since the previous call. The first call returns no requests."""
+        now = asyncio.get_running_loop().time()
+        routed = {service.name for service in state.services.rows.values() if service.view.routes}
+        readings: dict[str, Totals] = {}
+
+        async def read(node: Node) -> str:
+            async with asyncio.timeout(NODE_TIMEOUT), self._open_stream(node, READ, {}) as stream:
+                readings[node.id] = msgspec.convert(await stream.recv(), Totals)
+            return ""
+
+        missing = await ask_each(filter(_has_proxy, state.nodes) if routed else (), read)
+        services: dict[str, Versions] = {}
+        for node_id in sorted(readings.keys() & self._previous.keys()):
+            before = self._previous[node_id].services
+            for name, totals in readings[node_id].services.items():
+                if name in routed and totals != (earlier := before.get(name, Versions())):
+                    services[name] = services.get(name, Versions()) + totals.since(earlier)
+        seconds = 0.0 if self._previous_at is None else now - self._previous_at
+        self._previous, self._previous_at = readings, now
+        return Traffic(services, missing, seconds)
+
+
+def _has_proxy(node: Node) -> bool:
+    return node.status.state is not NodeState.DOWN and node_level(node.description) >= ROUTES.level
+
+
+class TrafficMeter:
+    """Recent traffic for any number of callers, who together cause at most one sample per MIN_PERIOD."""
+
+    def __init__(self, open_stream: OpenStream) -> None:
+        self._sampler, self._lock = TrafficSampler(open_stream), asyncio.Lock()
+        self._samples = deque[Traffic]()
+        self._sampled_at = -MAX_PERIOD
+
+    async def recent(self, state: ClusterState) -> Traffic:
+        """Return the traffic of the last MAX_PERIOD, or of as much of it as callers have been polling."""
+        loop = asyncio.get_running_loop()
+        async with self._lock:
+            if not self._samples or loop.time() - self._sampled_at >= MAX_PERIOD:
+                self._samples.clear()
+                await self._sampler.sample(state)
+                await asyncio.sleep(MIN_PERIOD)
+            if not self._samples or loop.time() - self._sampled_at >= MIN_PERIOD:
+                self._samples.append(await self._sampler.sample(state))
+                self._sampled_at = loop.time()
+            while len(self._samples) > 1 and sum(one.seconds for one in self._samples) > MAX_PERIOD:
+                self._samples.popleft()
+            return sum(self._samples, Traffic())

@@ -1,0 +1,106 @@
+"""Requests through routes, by service and version, and the stream kind that reads them from a node.
+
+The agent answers with one `Totals`. Managers compute the differences between readings.
+"""
+
+from __future__ import annotations
+
+import operator
+from typing import Annotated
+
+import msgspec
+
+from swarmpy.model.streams.usage import Count
+
+READ = "traffic.read"
+
+STATUS_CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx")
+LATENCY_BOUNDS_MS = (
+    5, 10, 25, 35, 50, 70, 100, 150, 250, 350, 500, 700, 1000, 1500, 2500, 3500, 5000, 7000, 10000,
+)  # fmt: skip
+"""Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
+BUCKETS = len(LATENCY_BOUNDS_MS) + 1
+
+
+class Counts(msgspec.Struct, frozen=True):
+    """The responses of one version of a service."""
+
+    responses: tuple[Count, Count, Count, Count, Count] = (0, 0, 0, 0, 0)
+    """By status class, including the responses that the proxy made itself."""
+    latency: Annotated[tuple[Count, ...], msgspec.Meta(min_length=BUCKETS, max_length=BUCKETS)] = (
+        0,
+    ) * BUCKETS
+    """The tasks' responses by the time until their headers arrived. Not cumulative."""
+
+    @classmethod
+    def of(cls, values: list[int]) -> Counts:
+        """The inverse of `values`."""
+        return cls((values[0], values[1], values[2], values[3], values[4]), tuple(values[5:]))
+
+    @property
+    def values(self) -> list[int]:
+        """The status classes, followed by the latency buckets."""
+        return [*self.responses, *self.latency]
+
+    @property
+    def requests(self) -> int:
+        """The number of responses."""
+        return sum(self.responses)
+
+    @property
+    def errors(self) -> int:
+        """The number of responses with a 5xx status."""
+        return self.responses[-1]
+
+    def __add__(self, other: Counts) -> Counts:
+        return Counts.of(list(map(operator.add, self.values, other.values)))
+
+    def since(self, earlier: Counts) -> Counts:
+        """Return the increase over an earlier reading, or nothing if the counters were reset in between."""
+        increase = list(map(operator.sub, self.values, earlier.values))
+        return Counts.of(increase) if min(increase) >= 0 else Counts()
+
+    def percentile(self, fraction: float) -> float | None:
+        """Estimate a latency in ms as Prometheus does, by interpolation in its bucket. None without data."""
+        rank, lower = fraction * sum(self.latency), 0
+        if not rank:
+            return None
+        for count, upper in zip(self.latency, LATENCY_BOUNDS_MS, strict=False):
+            if rank <= count:
+                return lower + (upper - lower) * rank / count
+            rank, lower = rank - count, upper
+        return lower
+
+
+class Versions(msgspec.Struct, frozen=True):
+    """A service's responses. Outside a canary release, all of them are the stable version's."""
+
+    stable: Counts = Counts()
+    canary: Counts = Counts()
+
+    def __add__(self, other: Versions) -> Versions:
+        return Versions(self.stable + other.stable, self.canary + other.canary)
+
+    def since(self, earlier: Versions) -> Versions:
+        """See `Counts.since`."""
+        return Versions(self.stable.since(earlier.stable), self.canary.since(earlier.canary))
+
+
+class Totals(msgspec.Struct, frozen=True):
+    """One node's counters, by service name."""
+
+    services: dict[str, Versions] = {}
+
+
+class Traffic(msgspec.Struct, frozen=True):
+    """What the nodes served in `seconds`, by service name, and by node ID why a node is not included."""
+
+    services: dict[str, Versions] = {}
+    missing: dict[str, str] = {}
+    seconds: float = 0.0
+
+    def __add__(self, later: Traffic) -> Traffic:
+        services = dict(self.services)
+        for name, versions in later.services.items():
+            services[name] = services[name] + versions if name in services else versions
+        return Traffic(services, later.missing, self.seconds + later.seconds)

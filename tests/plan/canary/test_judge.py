@@ -1,0 +1,52 @@
+"""The comparison of a canary with the stable version. tests/bench/canary_judge.py measures its error rates."""
+
+import random
+
+import pytest
+
+from swarmpy.model.streams.traffic import Counts, Versions
+from swarmpy.plan.canary.judge import FAIL, PASS, WAIT, judge
+from tests.traffic import Version, counts, run_step
+
+CASES = {
+    "no traffic": (Counts(), Counts(), WAIT),
+    "too few requests": (counts(441), counts(49), WAIT),
+    "healthy": (counts(450), counts(50), PASS),
+    "only errors": (counts(90), counts(10, 10), FAIL),
+    "one error may be chance": (counts(450), counts(50, 1), WAIT),
+    "and proves to be": (counts(4500), counts(500, 1), PASS),
+    "both fail": (counts(900, 900), counts(100, 100), PASS),
+    "worse than a bad stable version": (counts(9000, 6300), counts(1000, 1000), FAIL),
+    "certainly but not clearly more errors": (counts(10**9, 10**7), counts(10**8, 12 * 10**5), PASS),
+    "errors at 100%": (Counts(), counts(50, 50), FAIL),
+    "errors at 100%, after stragglers": (counts(3), counts(50, 50), FAIL),
+    "healthy at 100%": (Counts(), counts(50, 1, ms=900), PASS),
+    "slow": (counts(450, ms=40), counts(50, ms=200), FAIL),
+    "a slow tail": (counts(9000, ms=40), counts(850, ms=40) + counts(150, ms=60_000), FAIL),
+    "a slow start": (counts(180, ms=40), counts(20, ms=900), WAIT),
+    "across one bucket's bound": (counts(9000, ms=99), counts(1000, ms=101), PASS),
+    "slower by a few milliseconds": (counts(9000, ms=1), counts(1000, ms=20), PASS),
+    "faster": (counts(9000, 90, ms=900), counts(1000, ms=20), PASS),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_outcomes(case):
+    stable, canary, outcome = CASES[case]
+    assert judge(Versions(stable, canary)).outcome == outcome
+
+
+def test_reasons_give_the_figures():
+    assert judge(Versions(counts(90), counts(10, 10))).reason == (
+        "the canary answered 10 of 10 requests (100.0%) with 5xx, the stable version 0 of 90 requests (0.0%)"
+    )
+    assert (
+        judge(Versions(counts(90), counts(10))).reason == "too few requests: the canary has served 10 of 50"
+    )
+
+
+def test_repeated_looks_abort_no_healthy_version_and_every_bad_one():
+    rng, noisy = random.Random(1), Version(errors=0.05)
+    assert FAIL not in {run_step(rng, noisy, noisy, seconds=100, outages=0.05)[0] for _ in range(30)}
+    for bad in (Version(errors=0.5), Version(ms=400)):
+        assert {run_step(rng, noisy, bad, seconds=100)[0] for _ in range(10)} == {FAIL}
