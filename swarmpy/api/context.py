@@ -15,8 +15,11 @@ from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
+from swarmpy.model.objects import User
 from swarmpy.plan import features
+from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode
+from swarmpy.ports.audit import current_user
 from swarmpy.ports.images import ImagePorts
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
@@ -44,6 +47,11 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Route = tuple[str, str, Handler]
 
 
+def restricted_user() -> User | None:
+    """Return the user of the current request, unless the request may do everything."""
+    return restricted(current_user.get())
+
+
 async def shielded(work: Awaitable[T]) -> T:
     """Await `work`, letting it finish even if the client disconnects. Any error after that is discarded."""
     task = asyncio.ensure_future(work)
@@ -66,7 +74,17 @@ class ApiContext:
     images: ImagePorts | None = None
 
     def control(self) -> ControlPlane:
-        """Return the control plane. Raises HttpError 503 with the reason if this node has none."""
+        """Return the control plane, whose state has only what the request's user may see. Raises HttpError
+        503 with the reason if this node has none.
+        """
+        if (user := restricted_user()) is None:
+            return self.unfiltered_control()
+        from swarmpy.api.filtered_control import filtered
+
+        return filtered(self.unfiltered_control(), user)
+
+    def unfiltered_control(self) -> ControlPlane:
+        """Return the control plane with the whole state, for decisions. A reply must not show that state."""
         control = self.local.control
         if control is not None:
             self.watch(control)

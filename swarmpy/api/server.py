@@ -11,6 +11,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from swarmpy.api.access.gate import with_permissions
 from swarmpy.api.audit import with_audit
 from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.engine_client import EngineClient
@@ -26,6 +27,7 @@ from swarmpy.api.resources.certificates import CertificatesApi
 from swarmpy.api.resources.cron import JobRunsApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
+from swarmpy.api.resources.grants import GrantsApi
 from swarmpy.api.resources.images import ImagesApi
 from swarmpy.api.resources.info import InfoApi
 from swarmpy.api.resources.logs import LogsApi
@@ -112,7 +114,9 @@ class ApiServer:
         _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
         routes, remote = self._routes(), RemoteContainers(self._context)
-        self.routes = Router(self._wrapped(remote.routes()) + routes + self.metrics.routes())
+        self.routes = Router(
+            self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes())
+        )
         http = web.Server(
             partial(error_middleware, handler=self.routes.serve),
             request_factory=partial(Request, loop=loop, client_max_size=MAX_BODY_BYTES),
@@ -188,6 +192,7 @@ class ApiServer:
             SecretsConfigsApi(context, "secret"),
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
+            GrantsApi(context),
             ReleasesApi(context),
             ProgressApi(context),
             JobRunsApi(context),
@@ -210,6 +215,12 @@ class ApiServer:
         context = self._context
         return [
             (method, path, with_version_check(context, with_audit(context.local, path, handler)))
+            for method, path, handler in self._authorized(routes)
+        ]
+
+    def _authorized(self, routes: list[Route]) -> list[Route]:
+        return [
+            (method, path, with_permissions(self._context, method, path, handler))
             for method, path, handler in routes
         ]
 

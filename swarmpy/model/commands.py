@@ -79,6 +79,14 @@ class AddPools(Command, frozen=True, kw_only=True, tag="add-pools"):
     pools: tuple[str, ...]
 
 
+class UpdateGrants(Command, frozen=True, kw_only=True, tag="update-grants"):
+    """POST /swarmpy/v1/stacks/{name}/grants."""
+
+    stack: str
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
+
+
 class CreateService(Command, frozen=True, kw_only=True, tag="create-service"):
     """POST /services/create. The caller generates `id`."""
 
@@ -504,7 +512,7 @@ UserCommand = UpdateApi | CreateUser | UpdateUser | RemoveUser
 
 CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
-ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | CertificateCommand
+ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | UpdateGrants | CertificateCommand
 
 
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
@@ -566,6 +574,7 @@ AnyCommand = (
     | ImageCommand
     | CertificateCommand
     | UserCommand
+    | UpdateGrants
     | StartRelease
     | AdvanceRelease
 )

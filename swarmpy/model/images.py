@@ -57,6 +57,11 @@ def canonical_name(reference: str) -> str:
     return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
 
 
+def repository_of(reference: str) -> str:
+    """Return an image's name without its tag and digest."""
+    return canonical_name(reference).rpartition(":")[0]
+
+
 def registry_of(reference: str) -> str:
     """Return the host of a reference's registry, or "" for Docker Hub."""
     first, slash, _ = canonical_name(reference).partition("/")

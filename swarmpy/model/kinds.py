@@ -23,6 +23,7 @@ from swarmpy.model.objects import (
     ReleaseSpec,
     Secret,
     Service,
+    StackGrants,
     StandaloneContainer,
     Task,
     User,
@@ -193,6 +194,7 @@ USER: Kind[User] = Kind(
     indexes={NAME_INDEX: _by_name, "credential": lambda item: tuple(one.digest for one in item.credentials)},
     redacted=("credentials",),
 )
+GRANTS: Kind[StackGrants] = Kind("grant", StackGrants, lambda item: item.id)
 RELEASE: Kind[Release] = Kind(
     "release",
     Release,
@@ -218,6 +220,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         *(NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE),
         *(CERTIFICATE, RELEASE, RELEASE_SPEC),
         USER,
+        GRANTS,
     )
 }
 """By name, in the order in which snapshots store them."""

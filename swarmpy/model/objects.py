@@ -851,6 +851,8 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     config_size: int = 0
     layers: tuple[Blob, ...] = ()
     variants: tuple[Variant, ...] = ()
+    pushed_for: dict[str, str] = {}
+    """By repository, the stack whose deployer pushed it under that name; see plan/access/boundaries.py."""
 
     @property
     def digest(self) -> str:
@@ -937,6 +939,13 @@ class User(Object, frozen=True, kw_only=True, tag="user"):
     """The hosts that its docker contexts dial, which the managers' certificates must name."""
 
 
+class StackGrants(Object, frozen=True, kw_only=True, tag="grant"):
+    """What a stack's deployers may use beyond the default; see model/grants.py. `id` is the stack's name."""
+
+    grants: tuple[str, ...]
+    """Normalized and sorted; never empty."""
+
+
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
     """The spec of a service or network as releases keep it. `id` is its hash, so releases share it."""
 
@@ -967,6 +976,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     number: int = 0
     source: str = ""
     author: str = ""
+    user_id: str = ""
+    """The user whose permissions apply to its steps; "" if it came from a local socket."""
     process: str = ""
     """The node and process that sent the requests of an api release."""
     message: str = ""
@@ -1005,6 +1016,7 @@ AnyObject = (
     | Image
     | Certificate
     | User
+    | StackGrants
     | Release
     | ReleaseSpec
 )

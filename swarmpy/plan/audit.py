@@ -25,6 +25,7 @@ from swarmpy.model.objects import (
     Node,
     Release,
     Service,
+    StackGrants,
     StoredFile,
     Task,
     User,
@@ -180,8 +181,8 @@ def _describe_change(
             return _cluster(old, new)
         case Certificate():
             return _certificate(old, new)
-        case User():
-            return [_user(old, new)]
+        case User() | StackGrants() as item:
+            return [_user(old, new) if isinstance(item, User) else _grants(old, new)]
         case Image():
             return [_image(old, new)]
         case Release() if new and new.state == "failed" and (old is None or old.state != "failed"):
@@ -307,6 +308,12 @@ def _certificate(old: Any, new: Any) -> Iterator[AuditEntry]:
         yield AuditEntry("route certificate stored", fields)
     elif new.failure and not (old and old.failure and old.failure.message == new.failure.message):
         yield AuditEntry("route certificate failed", {**fields, "error": new.failure.message}, warning=True)
+
+
+def _grants(old: Any, new: Any) -> AuditEntry:
+    before, after = (set(item.grants if item else ()) for item in (old, new))
+    changed = {"added": ",".join(sorted(after - before)), "removed": ",".join(sorted(before - after))}
+    return AuditEntry("stack grants updated", {"stack": (new or old).id, **changed})
 
 
 def _user(old: Any, new: Any) -> AuditEntry:

@@ -118,6 +118,7 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.RebalanceServices: REBALANCE,
     commands.UpdateApi: USERS,
     commands.CreateUser: USERS,
+    commands.UpdateGrants: USERS,
     commands.UpdateAcme: CERTIFICATES,
     commands.CreateInternalCA: CERTIFICATES,
     commands.RecordCertificate: CERTIFICATES,

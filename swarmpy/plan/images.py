@@ -17,6 +17,7 @@ from swarmpy.model.images import (
     pushed_id,
     pushed_variants,
     registry_of,
+    repository_of,
 )
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import ADOPTED_LABEL, Image, Variant
@@ -55,16 +56,14 @@ def find_by_id(state: ClusterState, reference: str) -> Image | None:
     return found[0] if len(found) == 1 else None
 
 
-def stored_auth(state: ClusterState, service_id: str, reference: str) -> str:
-    """Return the service's registry credentials if they are for the registry of `reference`, or ""."""
+def stored_auth(
+    state: ClusterState, service_id: str, reference: str, *, same_repository: bool = False
+) -> str:
+    """Return the service's credentials if they are for the registry or repository of `reference`, or ""."""
     if (service := state.services.get(service_id)) is None:
         return ""
-    latest = service.requested
-    return (
-        latest.auth
-        if registry_of(latest.view.task_template.container.image) == registry_of(reference)
-        else ""
-    )
+    latest, part = service.requested, repository_of if same_repository else registry_of
+    return latest.auth if part(latest.view.task_template.container.image) == part(reference) else ""
 
 
 def variants(image: Image) -> tuple[Variant, ...]:

@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     ReleaseSpec,
     Secret,
     Service,
+    StackGrants,
     StandaloneContainer,
     Task,
     User,
@@ -66,6 +67,7 @@ class ClusterState:
     images: Table[Image] = field(default_factory=Table)
     certificates: Table[Certificate] = field(default_factory=Table)
     users: Table[User] = field(default_factory=Table)
+    grants: Table[StackGrants] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)

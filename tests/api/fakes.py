@@ -45,6 +45,7 @@ from swarmpy.ports import (
     RestoreRequest,
     TaskLogFrame,
 )
+from swarmpy.ports.audit import current_caller
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -166,7 +167,9 @@ class FakeControl:
         if self.broken is not None:
             raise self.broken
         self.commands.append(command)
-        changes, result = admit(self.current.at, self.current, command, dict.fromkeys(self.reachable, True))
+        changes, result = admit(
+            self.current.at, self.current, command, dict.fromkeys(self.reachable, True), current_caller.get()
+        )
         self.evolve(changes)
         self.settle()
         return replace(result, index=self.current.version)

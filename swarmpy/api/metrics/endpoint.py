@@ -9,8 +9,9 @@ from typing import cast
 
 from aiohttp import web
 
-from swarmpy.api.context import Route
+from swarmpy.api.context import Route, restricted_user
 from swarmpy.api.errors import ClientErrorLogAdapter, log
+from swarmpy.model.objects import User
 from swarmpy.model.streams.traffic import Versions
 from swarmpy.ports import LocalNode, NodeView
 from swarmpy.ports.metrics import NodeMetrics
@@ -37,13 +38,19 @@ class MetricsApi:
         """Render the metrics in a thread, one scrape at a time, so that heartbeats are not delayed."""
         async with self._lock:
             requests = await self._local.request_totals()
-            body = await asyncio.to_thread(_render, self._local.view(), self._local.metrics(), requests)
+            body = await asyncio.to_thread(
+                _render, self._local.view(), self._local.metrics(), requests, restricted_user()
+            )
         return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE})
 
 
-def _render(view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions]) -> bytes:
-    from swarmpy.api.metrics.families import render
+def _render(
+    view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions], user: User | None
+) -> bytes:
+    from swarmpy.api.metrics.families import render, render_stacks
 
+    if user is not None and user.stacks:
+        return render_stacks(view, metrics, requests, user)
     return render(view, metrics, requests)
 
 

@@ -20,7 +20,7 @@ from prometheus_client.registry import Collector
 from swarmpy import __version__
 from swarmpy.api.render import service_status
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Node, Service
+from swarmpy.model.objects import Node, Service, User
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, STATUS_CLASSES, Versions
 from swarmpy.plan.cron import runs
@@ -40,6 +40,37 @@ def render(view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, V
     registry.register(_NodeCollector(view, metrics, requests))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
+
+
+def render_stacks(
+    view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions], user: User
+) -> bytes:
+    """Return only the series whose labels name one of the user's services, or a host that they serve."""
+    from swarmpy.plan.access.view import Visibility
+
+    manager = metrics.manager if metrics else None
+    services = Visibility(manager.state, user).services if manager else []
+    names = {service.name for service in services}
+    hosts = {route.host for service in services for route in service.view.routes}
+    registry = CollectorRegistry()
+    registry.register(_FilteredCollector(_NodeCollector(view, metrics, requests), names, hosts))
+    return generate_latest(registry)
+
+
+@dataclass(eq=False)
+class _FilteredCollector(Collector):
+    source: Collector
+    services: set[str]
+    hosts: set[str]
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self.source.collect():
+            family.samples = [sample for sample in family.samples if self._shows(sample.labels)]
+            if family.samples:
+                yield family
+
+    def _shows(self, labels: Mapping[str, str]) -> bool:
+        return labels["service"] in self.services if "service" in labels else labels.get("host") in self.hosts
 
 
 @dataclass(eq=False)

@@ -19,18 +19,19 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.api import filters
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext, Route, restricted_user
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, log
 from swarmpy.api.request import strict_flag
 from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.kinds import REGISTRY, SERVICE, VOLUME, Kind
-from swarmpy.model.objects import Node, Object, Service
+from swarmpy.model.kinds import NODE, REGISTRY, SERVICE, VOLUME, Kind
+from swarmpy.model.objects import Network, Node, Object, Service, StoredFile
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.cron.notes import run_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
@@ -60,6 +61,23 @@ _OBJECT_FILTERS = (
     "config",
 )
 _FILTERS = frozenset({*_OBJECT_FILTERS, "event", "type", "scope", "label", "image"})
+
+
+class StackEvent(dict[str, Any]):
+    """An event that knows the stack of its object, which may be gone by the time that it is read."""
+
+    def __init__(self, event: Event, stack: str) -> None:
+        super().__init__(event)
+        self.stack = stack
+
+
+def _stack_of(event: Event, state: ClusterState) -> str:
+    actor = event["Actor"]
+    item: Any = state.object(event["Type"], actor["ID"]) if event["Type"] in REGISTRY else None
+    if name := actor["Attributes"].get("service"):  # of a task or a volume
+        item = state.service_named(name)
+    is_labelled = isinstance(item, Service | Network | StoredFile)
+    return str(item.view.labels.get(STACK_LABEL, "")) if is_labelled else ""
 
 
 class EventHub:
@@ -128,10 +146,8 @@ class EventHub:
                 new = await states.get()
                 if new.version <= old.version:  # the Raft log is being replayed
                     continue
-                for event in diff_events(old, new):
-                    self._publish(event)
-                for event in diff_task_events(old, new):
-                    self._publish(event)
+                for event in (*diff_events(old, new), *diff_task_events(old, new)):
+                    self._publish(StackEvent(event, _stack_of(event, new) or _stack_of(event, old)))
                 old = new
         finally:
             unwatch()
@@ -258,8 +274,10 @@ def _names(event: Event, key: str) -> tuple[str, str]:
     return event["Actor"]["ID"], attributes.get("name", "")
 
 
-def _is_wanted(selector: filters.Filters, all_tasks: bool, event: Event) -> bool:
+def _is_wanted(selector: filters.Filters, all_tasks: bool, stacks: tuple[str, ...], event: Event) -> bool:
     """Task events other than failures are many and unknown to Docker's clients, so they must be asked for."""
+    if stacks and event["Type"] != NODE.name and getattr(event, "stack", "") not in stacks:
+        return False
     hidden = event["Type"] == TASK and event["Action"] != FAIL and not all_tasks
     return not hidden and matches(selector, event)
 
@@ -307,9 +325,11 @@ class EventsApi:
         elif not await self._is_engine_alive():
             raise HttpError(503, ENGINE_UNAVAILABLE.format(reason="no event source is available"))
         engine: Callable[[Mapping[str, str]], Lines] | None = None
-        if selector.match_exact("scope", "local"):  # otherwise the stream does not depend on the Engine
+        user = restricted_user()  # the Engine's events are about the containers of all stacks
+        if selector.match_exact("scope", "local") and not user:  # otherwise the Engine is not needed
             engine = partial(self._context.engine.events, await self._context.engine_prefix(request))
-        wanted = partial(_is_wanted, selector, strict_flag(request, "tasks") or TASK in selector.get("type"))
+        all_tasks = strict_flag(request, "tasks") or TASK in selector.get("type")
+        wanted = partial(_is_wanted, selector, all_tasks, user.stacks if user else ())
         queue = self._hub.subscribe(wanted)
         history = [*self._hub.history, *self._hub.task_history]  # no gap and no overlap
         try:

@@ -67,9 +67,9 @@ class ExtensionsApi:
             result["engine"] = {"available": True, "api_version": headers.get("Api-Version", ""), "error": ""}
         except EngineUnavailableError as error:
             result["engine"] = {"available": False, "api_version": "", "error": str(error)}
-        control = self._context.local.control
-        if control is None:
+        if self._context.local.control is None:
             return render.json_response(result)
+        control = self._context.control()
         try:
             state = await control.read_state()
             managers = await control.managers()

@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext, Route, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.images import inventory
 from swarmpy.api.images.push import Push
@@ -51,7 +51,8 @@ class ImagesApi:
         ?registry=1 ignores pushed images. Without credentials, ?service=ID uses that service's.
         """
         image, state, name, auth = None, None, request.match_info["name"], ""
-        if (control := self._context.local.control) is not None:
+        if self._context.local.control is not None:
+            control = self._context.control()
             try:
                 state = await control.read_state()
             except ClusterError:  # a registry may have another image under a pushed name
@@ -59,7 +60,9 @@ class ImagesApi:
             if not strict_flag(request, "registry"):
                 image = images.find(state, name) or images.find_by_id(state, name)
             if not request.headers.get("X-Registry-Auth"):
-                auth = images.stored_auth(state, request.query.get("service", ""), name)
+                auth = images.stored_auth(
+                    state, request.query.get("service", ""), name, same_repository=bool(restricted_user())
+                )
         if image is None:
             path = await self._context.engine_path(request)
             response = to_response(

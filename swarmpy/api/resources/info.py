@@ -9,9 +9,10 @@ from aiohttp import web
 
 from swarmpy import __version__
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext, Route, restricted_user
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response
+from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.model.errors import ClusterError
 
 TWO_MANAGERS_WARNING = (
@@ -25,17 +26,22 @@ LIVE_RESTORE_WARNING = (
     "         /etc/docker/daemon.json and reload the Engine (systemctl reload docker)."
 )
 INFO_TIMEOUT = 30.0
+PUBLIC_FIELDS = ("Name", "ServerVersion", "OSType", "Architecture")
 
 
 class InfoApi:
-    """Handler for /info."""
+    """Handlers for /info and /version."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
 
     def routes(self) -> list[Route]:
         """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/info", self.info)]
+        return [("GET", "/info", self.info), ("GET", "/version", self.version)]
+
+    async def version(self, request: web.Request) -> web.Response:
+        """GET /version, for the clients whose other requests are not tunnelled to the Engine."""
+        return to_response(await forward_to_engine(self._context, request, path="/version"))
 
     async def info(self, request: web.Request) -> web.Response:
         """GET /info. If the Engine is down, return the `Swarm` section with a warning."""
@@ -54,6 +60,8 @@ class InfoApi:
             result["Warnings"] = list(result["ServerErrors"])
         except msgspec.DecodeError as error:
             return error_response(500, f"the Docker Engine returned invalid JSON for GET /info: {error}")
+        if restricted_user():  # the rest describes the node, and can name its proxies with their passwords
+            result = {key: result[key] for key in PUBLIC_FIELDS if key in result}
         if engine_state := (result.get("Swarm") or {}).get("LocalNodeState"):
             result["SwarmpyEngineSwarmState"] = engine_state
         result["Swarm"] = await self.swarm_info()

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
 from swarmpy.api import request as body
-from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version
+from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version, restricted_user
 from swarmpy.api.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
@@ -32,6 +32,7 @@ from swarmpy.model.specs import NetworkSpec, compact_json, network_view, normali
 from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_stopping_tasks, without_removed
 from swarmpy.plan.admission.network import create as create_network
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.lookup import references
 from swarmpy.state.snapshot import ClusterState
 
 Json = dict[str, Any]
@@ -84,6 +85,8 @@ class NetworksApi:
                 if selector.match_exact("driver", item["Driver"])
                 and _matches_filters(selector, item["Id"], item["Name"], item["Labels"] or {}, lambda: True)
             ]  # fmt: skip
+        if restricted_user():
+            return render.json_response(cluster_networks)
         reply = await self._forward(request)
         if reply.status != 200 and (reply.status < 500 or not cluster_networks):
             return to_response(reply)
@@ -140,6 +143,8 @@ class NetworksApi:
         if reply.status != 200:
             return to_response(reply)
         found = msgspec.json.decode(reply.body, type=Json)
+        if restricted_user():
+            found = {key: found.get(key) for key in ("Name", "Driver")}
         return render.json_response({**found, "Id": name, "Scope": "swarm"})
 
     async def create(self, request: web.Request) -> web.Response:
@@ -148,6 +153,10 @@ class NetworksApi:
         raw = normalize_keys(NetworkSpec, body.parse_object(data))
         name = raw.get("Name")
         if raw.get("Driver") != "overlay" and raw.get("Scope") != "swarm":
+            if restricted_user():
+                raise HttpError(
+                    403, "Driver: only an admin can create a network of one node: use --driver overlay"
+                )
             state = await self._state()
             if state is not None and isinstance(name, str) and state.network_named(name) is not None:
                 raise HttpError(409, f"network with name {name} already exists")
@@ -241,6 +250,8 @@ class NetworksApi:
 
         The exact name of a local network takes precedence over an ID prefix of a cluster network.
         """
+        if restricted_user():  # the Engine's networks belong to no stack
+            return _find_visible(await self._context.control().read_state(), request.match_info["id"])
         if state is None or _wants_other_scope(request):
             return None
         reference, swarm_only = request.match_info["id"], bool(request.query.get("scope"))
@@ -264,6 +275,8 @@ class NetworksApi:
 
     async def _containers(self, item: Network) -> Mapping[str, Any]:
         """Return this node's containers on the network."""
+        if restricted_user():
+            return {}
         try:
             reply = await self._context.engine.request("GET", f"/networks/{quote(item.name)}")
         except EngineUnavailableError:
@@ -282,6 +295,16 @@ class NetworksApi:
         return await forward_to_engine(
             self._context, request, data, await self._context.engine_path(request, path)
         )
+
+
+def _find_visible(state: ClusterState, reference: str) -> Network:
+    """Return a network in a user's view. The error does not tell whether another stack has one."""
+    with plain_errors():
+        try:
+            return references.network(state, reference)
+        except NotFound as error:
+            hint = f"if it is not in your stack, the stack needs the grant network={reference}"
+            raise NotFound(f"{error.message}: {hint}") from None
 
 
 async def _engine_has_network(context: ApiContext, name: str) -> bool:

@@ -43,14 +43,14 @@ class SummaryApi:
         from swarmpy.api.summary import TABLES, Summary
 
         watch = body.strict_flag(request, "watch")
-        control, summary = self._context.control(), Summary()
+        own, control, summary = self._context.local.control, self._context.control(), Summary()
         message: render.Json = {table: {} for table in TABLES}
         message |= await self._changes(control, summary, None)
         if not watch:
             return render.json_response(message)
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
         await response.prepare(request)
-        while self._context.local.control is control:
+        while self._context.local.control is own:
             await response.write(msgspec.json.encode(message) + b"\n")
             await asyncio.sleep(MIN_INTERVAL)
             if "error" in message:

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from swarmpy.api import lookup, render
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext, Route, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
 from swarmpy.api.volumes import catalog
@@ -91,6 +91,11 @@ class VolumesApi:
         state, reference = await control.read_state(), request.query.get("node")
         nodes = [lookup.node(state, reference)] if reference else list(state.nodes)
         listing = await catalog.list_nodes(control, nodes, request.query.get("name", ""), sizes=sizes)
+        if (user := restricted_user()) is not None and user.stacks:
+            from swarmpy.plan.access.view import Visibility
+
+            seen = Visibility(await self._context.unfiltered_control().read_state(), user)
+            listing.copies = [copy for copy in listing.copies if seen.sees_volume(copy.volume.name)]
         return render.json_response(
             {
                 "volumes": [_render(state, copy) for copy in listing.copies],
@@ -200,7 +205,8 @@ class VolumesApi:
         return VolumeMoves(self._context.control(), self._context.new_id, emit)
 
     def _operations(self, emit: Emit | None = None) -> VolumeOperations:
-        return VolumeOperations(self._context.control(), self._context.new_id, emit or _discard)
+        control = self._context.unfiltered_control()  # its checks must see every task that uses the volume
+        return VolumeOperations(control, self._context.new_id, emit or _discard)
 
 
 async def _discard(_event: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.context import ApiContext, Route, restricted_user, shielded
 from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
@@ -72,7 +72,14 @@ class StacksApi:
         dry_run = body.strict_flag(request, "plan")
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         stack, number = _stack(request.match_info["name"], params), None
-        control = self._context.control()
+        control, user = self._context.unfiltered_control(), restricted_user()
+        if user is not None:
+            from swarmpy.plan.access import stacks as access
+
+            try:
+                stack = access.prepare(await control.read_state(), user, stack)
+            except stacks.StackError as error:
+                return error_response(error, [])
         survey = await nodes.survey(
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
@@ -83,6 +90,8 @@ class StacksApi:
         applied: list[stacks.Step] = []
         try:
             steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
+            if user is not None:
+                access.check_directories(state, stack.name, steps)
             steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
@@ -152,6 +161,7 @@ def _stack(name: str, params: _DeployBody) -> stacks.Stack:
         recreate=params.recreate,
         declared=params.declared,
         binds=params.binds,
+        user=restricted_user(),
     )
 
 

@@ -12,7 +12,7 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.context import ApiContext, Route, restricted_user, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.stacks.apply import MAX_MESSAGE_LENGTH, apply_as_release
 from swarmpy.api.stacks.handlers import error_response, steps_response
@@ -101,14 +101,16 @@ class ReleasesApi:
             body.strict_flag(request, "plan"),
             body.convert(_RollbackBody, await body.read_object(request)),
         )
-        state, stack = await self._context.control().read_state(), request.match_info["name"]
+        state, stack = await self._context.unfiltered_control().read_state(), request.match_info["name"]
         current, key = _latest(state, stack), self._context.new_id()
         with plain_errors():
             target = rollback.choose_target(state, current, params.to)
         applied: list[Step] = []
         number = None
         try:
-            steps = rollback.plan(state.at, state, target, key, run_jobs=params.run_jobs)
+            steps = rollback.plan(
+                state.at, state, target, key, run_jobs=params.run_jobs, user=restricted_user()
+            )
             if dry_run or not any(step.command for step in steps):
                 skip_default_line()
             else:
@@ -182,6 +184,9 @@ def _compare(state: ClusterState, old: Release, new: Release, kind: str) -> Iter
             yield item | {"action": "create" if name in after else "remove", "changes": []}
         elif found := list(differences(view(specs.text_of(before[name])), view(specs.text_of(after[name])))):
             yield item | {"action": "update", "changes": [_with_revisions(state, one) for one in found]}
+        elif before[name].id != after[name].id and (user := restricted_user()) and user.role == "viewer":
+            hidden = Difference("values that a viewer does not see", "(hidden)", "(hidden)")
+            yield item | {"action": "update", "changes": [hidden]}
 
 
 def _with_revisions(state: ClusterState, change: Difference) -> Difference:

@@ -19,9 +19,9 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, api_version
+from swarmpy.api.context import ApiContext, Route, api_version, restricted_user
 from swarmpy.api.engine_client import EngineUnavailableError
-from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.errors import HttpError, error_response, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.resources.tasks import render_task
@@ -120,7 +120,11 @@ class RemoteContainers:
 
         Every failure of the relay is a 404, which is what Docker says of another node's container.
         """
-        local, reference = await self._local.inspect(request), request.match_info["id"]
+        reference = request.match_info["id"]
+        if restricted_user():  # the local Engine has the containers of all stacks
+            local = error_response(404, f"No such container: {reference}")
+        else:
+            local = await self._local.inspect(request)
         if local.status != 404 or self._context.local.control is None:
             return local
         try:
@@ -270,11 +274,16 @@ class RemoteContainers:
         return reach(self._context, state, task)
 
     async def _exec(self, request: web.Request) -> RemoteTask:
-        state, match = await self._state(), _EXEC_ID.fullmatch(request.match_info["id"])
-        task = state.tasks.get(bytes.fromhex(match["task"]).decode()) if match else None
-        if match is None or task is None:
-            raise NotFound(f"No such exec instance: {request.match_info['id']}: its task no longer exists")
-        return reach(self._context, state, task, match["engine"])
+        state, exec_id = await self._state(), request.match_info["id"]
+        return reach(self._context, state, task_of_exec(state, exec_id), exec_id[:64])
+
+
+def task_of_exec(state: ClusterState, exec_id: str) -> Task:
+    """Return the task of a relayed exec instance. Raises NotFound."""
+    match = _EXEC_ID.fullmatch(exec_id)
+    if match is None or (task := state.tasks.get(bytes.fromhex(match["task"]).decode())) is None:
+        raise NotFound(f"No such exec instance: {exec_id}: its task no longer exists")
+    return task
 
 
 async def _chunks(data: bytes = b"") -> AsyncIterator[bytes]:

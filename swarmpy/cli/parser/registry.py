@@ -12,6 +12,7 @@ from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
+    "grant": ("Manage what the deployers of a stack may use", "swarmpy.cli.commands.grants.table"),
     "image": ("Distribute images without a registry", "swarmpy.cli.commands.images.table"),
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Troubleshoot overlay networks", "swarmpy.cli.commands.network.doctor_table"),

@@ -18,6 +18,7 @@ from swarmpy.plan.admission import (
     cluster,
     cron,
     files,
+    grants,
     images,
     network,
     node,
@@ -107,6 +108,8 @@ def _admit_cluster(
             return cluster.init(now, state, command)
         case c.UpdateCluster():
             return cluster.update(now, state, command)
+        case c.UpdateGrants():
+            return grants.update(state, command)
         case c.AddPools():
             return cluster.add_pools(now, state, command)
         case c.ConfirmRotation():

@@ -18,6 +18,7 @@ from swarmpy.model.errors import (
 )
 from swarmpy.model.kinds import USER
 from swarmpy.model.objects import ApiListener, Credential, User
+from swarmpy.plan.access.roles import USER_GRANTS
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.features import USERS
@@ -99,6 +100,14 @@ def _edited(noun: str, items: tuple[str, ...], add: Iterable[str], remove: Itera
     return (*(item for item in items if item not in remove), *add)
 
 
+def check_stack_name(stack: str) -> None:
+    """Raise InvalidArgument unless a stack can have the name."""
+    if not _STACK.fullmatch(stack):
+        raise InvalidArgument(
+            f"invalid stack name {stack[:100]!r}: name each stack exactly, without patterns"
+        )
+
+
 def _checked(user: User) -> User:
     """Return the user with its lists sorted. Raises InvalidArgument."""
     user = replace(user, stacks=tuple(sorted(set(user.stacks))), grants=tuple(sorted(set(user.grants))))
@@ -111,8 +120,17 @@ def _checked(user: User) -> User:
         if len(getattr(user, noun)) > MAX_ITEMS:
             raise InvalidArgument(f"a user can have at most {MAX_ITEMS} {noun}")
     for stack in user.stacks:
-        if not _STACK.fullmatch(stack):
-            raise InvalidArgument(f"invalid stack name {stack!r}: name each stack exactly, without patterns")
+        check_stack_name(stack)
+    for grant in user.grants:
+        if grant not in USER_GRANTS:
+            raise InvalidArgument(
+                f"invalid grant {grant[:60]!r}: a user can have {', '.join(USER_GRANTS)}; the other grants "
+                "are given to a stack, with 'swarmpy grant add'"
+            )
+    if user.role == "viewer" and user.grants:
+        raise InvalidArgument(
+            f"a viewer cannot have the grant {user.grants[0]}: use a deployer, or remove it"
+        )
     if user.role == "deployer" and not user.stacks:
         raise InvalidArgument("a deployer needs at least one stack: name the stacks that it may deploy")
     if user.role == "admin" and (user.stacks or user.grants):

@@ -10,11 +10,13 @@ from msgspec.structs import replace
 
 from swarmpy.model import codec
 from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.lifecycle import TaskState, holds_resources
-from swarmpy.model.objects import Release, Service
+from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.access.admission import admit
+from swarmpy.plan.admission.users import calling_user
 from swarmpy.plan.dependencies.release import without_hold
 from swarmpy.plan.releases import history, outcome, rollback, steps
 from swarmpy.plan.releases.ledger import Ledger
@@ -68,9 +70,10 @@ def advance(ledger: Ledger, release: Release) -> None:
 def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
     """Apply as many steps as can be applied now. Raises ClusterError."""
     remaining, changed, done, size = steps.decode(release.steps), set(release.changed), 0, 0
+    user = _user_of(ledger.state, release)
     for step in remaining[:MAX_STEPS]:
         try:
-            changes = _admit_step(ledger.now, ledger.state, step, ledger.now - release.applied_at)
+            changes = _admit_step(ledger.now, ledger.state, step, ledger.now - release.applied_at, user)
         except ClusterError as error:
             raise type(error)(f"{step.subject}: {error.message}") from None
         if changes is None or (
@@ -90,7 +93,14 @@ def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
         ledger.put(release)
 
 
-def _admit_step(now: int, state: ClusterState, step: StoredStep, waited: int) -> list[Change] | None:
+def _user_of(state: ClusterState, release: Release) -> User | None:
+    """Return the user on whose behalf the steps are applied. Raises PermissionDenied if it is gone."""
+    return calling_user(state, Caller(user_id=release.user_id, user=release.author))
+
+
+def _admit_step(
+    now: int, state: ClusterState, step: StoredStep, waited: int, user: User | None
+) -> list[Change] | None:
     """Return the step's changes, or None if it has to wait. Raises ClusterError."""
     for task in (task for key in step.after for task in state.tasks_of(key)):
         if holds_resources(task.status.state) or task.desired <= TaskState.RUNNING:
@@ -105,7 +115,7 @@ def _admit_step(now: int, state: ClusterState, step: StoredStep, waited: int) ->
     if isinstance(command, c.UpdateService) and (service := state.services.get(command.service)):
         command = replace(command, version=service.version)  # it changes during a rollout
     try:
-        changes, _ = admit(now, state, command, {})
+        changes, _ = admit(now, state, command, {}, user)
     except InvalidArgument:  # a removed network keeps its subnet until its last tasks have stopped
         held = isinstance(command, c.CreateNetwork) and any(item.view.removed for item in state.networks)
         if held and waited <= STOP_MARGIN:
@@ -127,12 +137,14 @@ def _fail(ledger: Ledger, release: Release, verdict: outcome.Verdict) -> None:
     try:
         target = rollback.choose_target(ledger.state, failed, None)
         key = ledger.new_id(release.stack, release.number + 1)
-        planned = steps.from_plan(rollback.plan(ledger.now, ledger.state, target, key))
+        user = _user_of(ledger.state, release)
+        planned = steps.from_plan(rollback.plan(ledger.now, ledger.state, target, key, user=user))
         undo = Release(
             id=key,
             stack=release.stack,
             source="rollback",
             author=release.author,
+            user_id=release.user_id,
             message=f"release {release.number} failed",
             commit=target.commit,
             dirty=target.dirty,

@@ -8,7 +8,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import cron, dependencies
-from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.model.objects import Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.releases import history, specs
@@ -39,14 +39,22 @@ def choose_target(state: ClusterState, current: Release, number: int | None) -> 
     return found
 
 
-def plan(now: int, state: ClusterState, target: Release, seed: str, *, run_jobs: bool = False) -> list[Step]:
+def plan(
+    now: int,
+    state: ClusterState,
+    target: Release,
+    seed: str,
+    *,
+    run_jobs: bool = False,
+    user: User | None = None,
+) -> list[Step]:
     """Return the steps in submission order. New IDs derive from `seed`. Raises StackError."""
     kept = history.specs_of(state, target)
     texts = {name: specs.text_of(spec) for name, spec in kept.items()}
     skipped = {name for name, text in texts.items() if _runs_once(service_view(text)) and not run_jobs}
     restored = {name: text for name, text in texts.items() if name not in skipped}
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
-    stack = Stack(target.stack, services=wanted, exact_files=True)
+    stack = Stack(target.stack, services=wanted, exact_files=True, user=user)
     draft = Draft(now, without_removed(state), stack, seed)
     for service in owned(state, SERVICE, target.stack):
         if service.name not in kept:

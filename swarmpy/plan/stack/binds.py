@@ -9,11 +9,13 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from swarmpy.model.limits import MAX_FILE_BYTES
-from swarmpy.model.specs import Mount, compact_json, parse_spec, service_view
+from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.stack.bind_placement import Placement, ServiceBinds, checked_mounts, may_hold_data
 from swarmpy.plan.stack.model import NAMESPACE_LABEL, Bind, File, FileKind, Stack, Step, Survey
@@ -57,7 +59,8 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     for service in sorted(services, key=ServiceBinds.precedence):
         name = service.spec.name
         spec = parse_spec(texts[name])
-        notes = _ship_files(stack, service, spec["TaskTemplate"]["ContainerSpec"], files)
+        wanted = partial(_needs_shipping, service)
+        notes = _ship_files(stack, service.mounts, wanted, spec["TaskTemplate"]["ContainerSpec"], files)
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:
@@ -73,21 +76,37 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     return Resolution(resolved, tuple(directories), placements)
 
 
+def ship(stack: Stack, wanted: Callable[[ServiceSpec, Mount, str], bool]) -> Stack:
+    """Return the stack with the `wanted` files of the project as secrets and configs, whatever nodes have."""
+    files: dict[str, File] = {}
+    services = []
+    for text, auth in stack.services:
+        spec, view = parse_spec(text), service_view(text)
+        if mounts := checked_mounts(view):
+            _ship_files(stack, mounts, partial(wanted, view), spec["TaskTemplate"]["ContainerSpec"], files)
+        services.append((compact_json(spec), auth))
+    return replace(stack, services=tuple(services), files=(*stack.files, *files.values()))
+
+
 def _ship_files(
-    stack: Stack, service: ServiceBinds, container: dict[str, Any], files: dict[str, File]
+    stack: Stack,
+    mounts: list[Mount],
+    wanted: Callable[[Mount, str], bool],
+    container: dict[str, Any],
+    files: dict[str, File],
 ) -> list[str]:
-    """Replace mounts in `container` by secrets and configs, which are added to `files`. Return the notes."""
+    """Move the `wanted` ones of `mounts` to secrets and configs, in `container` and `files`. Return notes."""
     notes = []
-    for mount in list(service.mounts):
+    for mount in list(mounts):
         bind = stack.binds.get(mount.source, Bind())
         # Anyone with API access can read a config, so a file that is private stays private.
         kind: FileKind = "config" if bind.mode & 0o004 else "secret"
         if not (mount.read_only and bind.project_path and 0 < len(bind.data) <= MAX_FILE_BYTES[kind]):
             continue
         name = _file_name(stack.name, bind.project_path)
-        if not _needs_shipping(service, mount, name):
+        if not wanted(mount, name):
             continue
-        service.mounts.remove(mount)
+        mounts.remove(mount)
         container["Mounts"] = [item for item in container["Mounts"] if item.get("Target") != mount.target]
         target = {"Name": mount.target, "UID": str(bind.uid), "GID": str(bind.gid), "Mode": bind.mode & 0o777}
         container.setdefault(f"{kind.title()}s", []).append({"File": target, f"{kind.title()}Name": name})

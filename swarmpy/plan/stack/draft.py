@@ -11,7 +11,7 @@ from swarmpy.model.errors import AlreadyExists, ClusterError
 from swarmpy.model.kinds import REGISTRY, SERVICE, Kind
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.access.admission import admit
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.stack.diff import differences
@@ -34,7 +34,7 @@ class Draft:
         """Add the command as a step, unless it would change nothing. Raises StackError."""
         before = self.state
         try:
-            changes, result = admit(self.now, before, command, {})
+            changes, result = admit(self.now, before, command, {}, self.stack.user)
         except ClusterError as error:
             raise StackError(kind, name, error) from None
         self.state = before.with_changes(changes, at=self.now)

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import Kind
+from swarmpy.model.objects import User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.state.snapshot import ClusterState
@@ -56,6 +57,8 @@ class Stack:
     """By source."""
     exact_files: bool = False
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
+    user: User | None = None
+    """The user whose permissions apply; None for a local socket."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,12 @@ from typing import Any
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, NotFound, Unimplemented
 from swarmpy.model.images import LABEL as IMAGE_LABEL
-from swarmpy.model.images import pushed_id
+from swarmpy.model.images import pushed_id, repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.volume_warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.plan.autoscale.policy import policy_of
@@ -104,7 +105,13 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
 def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:
     """Create the service. A recreated one keeps the registry credentials of the one that it replaces."""
     name, old = spec["Name"], replaced.requested if replaced else None
-    auth = auth or (old.auth if old else "")
+    if old and not auth:  # a deployer's stay with their repository, as in an update
+        images = (view.task_template.container.image for view in (old.view, service_view(compact_json(spec))))
+        auth = (
+            old.auth
+            if restricted(draft.stack.user) is None or len(set(map(repository_of, images))) == 1
+            else ""
+        )
     command = c.CreateService(id=draft.derive_id("service", name), spec=compact_json(spec), auth=auth)
     draft.admit("service", name, "create", command)
     if old is None:

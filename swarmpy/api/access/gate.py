@@ -1,0 +1,40 @@
+"""The wrapper that applies a route's rule, and logs the requests that are denied."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmpy.api.context import ApiContext, Handler, restricted_user
+from swarmpy.api.errors import HttpError
+from swarmpy.model.errors import PermissionDenied
+from swarmpy.ports.audit import current_caller, log_audit
+
+
+def with_permissions(context: ApiContext, method: str, path: str, handler: Handler) -> Handler:
+    """Wrap the handler of a route. The rules are imported at the first request that they apply to."""
+
+    async def authorized(request: web.Request) -> web.StreamResponse:
+        if (user := restricted_user()) is None:
+            return await handler(request)
+        from swarmpy.api.access.routes import authorize
+
+        try:
+            await authorize(context, request, (method, path), user)
+            response = await handler(request)
+        except (HttpError, PermissionDenied) as error:
+            if isinstance(error, PermissionDenied) or error.status == 403:
+                _log_denial(request)
+            raise
+        if response.status == 403:
+            _log_denial(request)
+        return response
+
+    return authorized
+
+
+def _log_denial(request: web.Request) -> None:
+    caller = current_caller.get()
+    log_audit(
+        "permission denied",
+        {"method": request.method, "path": request.path, **(caller.fields() if caller else {})},
+    )

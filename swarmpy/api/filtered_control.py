@@ -1,0 +1,60 @@
+"""The control plane as the handlers of a viewer's or deployer's request get it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Any, cast
+
+from swarmpy.model.errors import PermissionDenied
+from swarmpy.model.objects import Task, User
+from swarmpy.model.streams.traffic import Traffic
+from swarmpy.model.streams.usage import Usage
+from swarmpy.plan.access.view import View
+from swarmpy.ports import ControlPlane, ManagersView
+from swarmpy.state.snapshot import ClusterState
+
+PASSED_ON = frozenset({"explain", "logs", "managers", "network_sync_status", "open_stream", "submit"})
+"""The methods that act only on what their caller has found in the state, or that the leader checks."""
+
+
+@lru_cache(maxsize=32)
+def view_of(user: User) -> View:
+    """Return the user's view, which all its requests share."""
+    return View(user)
+
+
+class _FilteredControl:
+    """Returns the user's view in place of each cluster state, and refuses methods that have no rule."""
+
+    def __init__(self, control: ControlPlane, user: User) -> None:
+        self._control, self._view = control, view_of(user)
+
+    async def read_state(self) -> ClusterState:
+        return self._view.of(await self._control.read_state())
+
+    async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
+        state, managers = await self._control.read_state_and_managers()
+        return self._view.of(state), managers
+
+    async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
+        return self._view.of(await self._control.wait_changed(since, timeout=timeout))
+
+    async def usage(self, _state: ClusterState, tasks: Iterable[Task]) -> Usage:
+        return await self._control.usage(await self._control.wait_changed(-1), tasks)
+
+    async def traffic(self, state: ClusterState) -> Traffic:
+        # All callers share the samples, which must therefore cover all services.
+        found = await self._control.traffic(await self._control.wait_changed(-1))
+        services = {name: one for name, one in found.services.items() if state.service_named(name)}
+        return Traffic(services, found.missing, found.seconds)
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in PASSED_ON:
+            raise PermissionDenied(f"this request needs the role admin ({name})")
+        return getattr(self._control, name)
+
+
+def filtered(control: ControlPlane, user: User) -> ControlPlane:
+    """Return the control plane for the user."""
+    return cast(ControlPlane, _FilteredControl(control, user))

@@ -1,0 +1,1 @@
+"""`swarmpy grant`: what the deployers of a stack may use."""

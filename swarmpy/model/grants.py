@@ -1,0 +1,185 @@
+"""Grants: the exceptions that an admin gives a stack, written `KIND` or `KIND=VALUE`."""
+
+from __future__ import annotations
+
+import ipaddress
+import posixpath
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+MAX_LENGTH = 300
+_PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
+
+
+class Grant(NamedTuple):
+    """A grant, or what a setting needs a grant for."""
+
+    kind: str
+    value: str = ""
+
+    def __str__(self) -> str:
+        """Return the text that `parse` reads."""
+        return f"{self.kind}={self.value}" if self.value else self.kind
+
+    def covers(self, needed: Grant) -> bool:
+        """Return whether this grant allows `needed`."""
+        if needed.kind != self.kind and (self.kind, needed.kind) not in _IMPLIED:
+            return False
+        return self.value == needed.value or KINDS[self.kind].covers(self.value, needed.value)
+
+
+def _name(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9_.:/=@-]*\*?", text):
+        raise ValueError("a name has letters, digits and _ . : / = @ -, and may end with *")
+    return text
+
+
+def _name_covers(granted: str, needed: str) -> bool:
+    return granted.endswith("*") and needed.startswith(granted[:-1])
+
+
+def _repository(text: str) -> str:
+    if "@" in text or ":" in text.rpartition("/")[2]:
+        raise ValueError("name a repository, without a tag or digest")
+    return _name(text).removeprefix("docker.io/").removeprefix("library/")
+
+
+def _capability(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z_]+", text) or not (name := text.upper().removeprefix("CAP_")):
+        raise ValueError("name a capability, such as NET_ADMIN")
+    return name
+
+
+def _path(text: str) -> str:
+    if not text.startswith("/") or not text.isprintable() or "*" in text:
+        raise ValueError("name one absolute path, without wildcards")
+    return posixpath.normpath("/" + text.lstrip("/"))
+
+
+def _port_range(text: str) -> tuple[int, int, str]:
+    match = _PORTS.fullmatch(text)
+    if match is None or not 0 <= int(match[1]) <= int(match[2] or match[1]) < 2**16:
+        raise ValueError("name a port or a range, such as 8080, 9000-9010 or 53/udp")
+    return int(match[1]), int(match[2] or match[1]), match[3] or "tcp"
+
+
+def _ports(text: str) -> str:
+    low, high, protocol = _port_range(text)
+    return f"{low}{f'-{high}' * (high > low)}{f'/{protocol}' * (protocol != 'tcp')}"
+
+
+def _ports_cover(granted: str, needed: str) -> bool:
+    low, high, protocol = _port_range(granted)
+    number, _, wanted = needed.partition("/")
+    return number.isdecimal() and low <= int(number) <= high and protocol == (wanted or "tcp")
+
+
+def _address(text: str) -> str:
+    from swarmpy.model.labels.routes import parse_route
+
+    if "," in text or "=" in text:
+        raise ValueError("name one host, such as shop.example.com, example.com/shop or *.example.com")
+    return parse_route(text).address
+
+
+def _address_covers(granted: str, needed: str) -> bool:
+    """As in a route, a wildcard stands for one label, and a path for everything below it."""
+    (host, _, path), (wanted, _, below) = granted.partition("/"), needed.partition("/")
+    same_host = host in (wanted, f"*.{wanted.partition('.')[2]}")
+    return same_host and (not path or f"{below}/".startswith(f"{path}/"))
+
+
+def _subnet(text: str) -> str:
+    try:
+        return str(ipaddress.ip_network(text))
+    except ValueError:
+        raise ValueError("name a network, such as 10.20.0.0/16") from None
+
+
+def _subnet_covers(granted: str, needed: str) -> bool:
+    try:
+        inner: Any = ipaddress.ip_network(needed, strict=False)
+        return bool(inner.subnet_of(ipaddress.ip_network(granted)))
+    except (ValueError, TypeError):  # malformed, or of the other IP version
+        return False
+
+
+def _count(text: str) -> str:
+    if not re.fullmatch(r"[1-9][0-9]{0,8}", text):
+        raise ValueError("name a positive number")
+    return text
+
+
+class GrantKind(NamedTuple):
+    """How to write and match the grants of one kind. One without `normalize` has no value."""
+
+    placeholder: str = ""
+    normalize: Callable[[str], str] | None = None
+    covers: Callable[[str, str], bool] = lambda _granted, _needed: False
+    risk: str = ""
+    """What the stack's deployers may gain beyond the grant's purpose."""
+
+
+_ROOT = "become root on the nodes"
+_NAMED = GrantKind("NAME", _name, _name_covers)
+_REPOSITORY = GrantKind("REPOSITORY", _repository, _name_covers)
+_PORT = GrantKind("PORT[-PORT][/udp]", _ports, _ports_cover)
+
+KINDS: dict[str, GrantKind] = {
+    "host": GrantKind("HOST[/PATH]", _address, _address_covers),
+    "port": _PORT,
+    "host-port": _PORT,
+    "volume": _NAMED,
+    "secret": _NAMED,
+    "config": _NAMED,
+    "network": _NAMED,
+    "alias": _NAMED,
+    "image": _REPOSITORY,
+    "push": _REPOSITORY,
+    "subnet": GrantKind("CIDR", _subnet, _subnet_covers),
+    "replicas": GrantKind("NUMBER", _count, lambda granted, needed: int(needed) <= int(granted)),
+    "managers": GrantKind(),
+    "label": _NAMED,
+    "sysctl": _NAMED,
+    "ulimit": _NAMED,
+    "log-driver": _NAMED._replace(risk="make the Engines connect to any address or socket of their nodes"),
+    "network-driver": _NAMED._replace(risk="reach the networks of the nodes directly"),
+    "docker-socket": GrantKind(risk="list and inspect all stacks"),
+    # A path covers nothing below it: a task could put a link to anywhere there, and then bind the link.
+    "bind-ro": GrantKind("PATH", _path, risk="read all that is under that path, and use the sockets there"),
+    "bind": GrantKind("PATH", _path, risk="write anything under that path as root"),
+    "device": _NAMED._replace(risk=f"{_ROOT}, depending on the device"),
+    "capability": GrantKind("NAME", _capability, risk=f"{_ROOT}, depending on the capability"),
+    "volume-driver": _NAMED._replace(risk=_ROOT),
+    "privileged": GrantKind(risk=_ROOT),
+}
+_IMPLIED = frozenset({("bind", "bind-ro"), ("push", "image")})
+"""Pairs of a kind and another that it includes."""
+
+
+def parse(text: str) -> Grant:
+    """Parse and normalize a grant. Raises ValueError."""
+    name, equals, value = text.partition("=")
+    if (kind := KINDS.get(name)) is None:
+        hint = "; exec is given to a user, with 'swarmpy user update --grant-add exec'" * (name == "exec")
+        raise ValueError(f"unknown grant {text[:60]!a}: use one of {', '.join(KINDS)}{hint}")
+    try:
+        if kind.normalize is None:
+            if equals:
+                raise ValueError("it takes no value")
+            return Grant(name)
+        if len(text) > MAX_LENGTH:
+            raise ValueError(f"it is longer than {MAX_LENGTH} characters")
+        if not value or not (normal := kind.normalize(value)):
+            raise ValueError(f"write {name}={kind.placeholder}")
+    except ValueError as error:
+        raise ValueError(f"invalid grant {text[:60]!a}: {error}") from None
+    return Grant(name, normal)
+
+
+def risk_of(grant: Grant) -> str:
+    """Return what a stack's deployers can do with the grant that its name does not say, or ""."""
+    if grant.covers(Grant("network", "host")):
+        return "reach and listen on every address of the nodes"
+    return KINDS[grant.kind].risk

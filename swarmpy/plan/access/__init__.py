@@ -1,0 +1,1 @@
+"""Authorization: what viewers and deployers may see and change. Whatever has no rule here is denied."""

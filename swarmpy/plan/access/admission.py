@@ -1,0 +1,42 @@
+"""Admission on behalf of a user: the entry point for the leader, a release's steps and a stack's plan.
+
+The rules are imported on first use, so that a cluster without users does not load them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from swarmpy.model import commands as c
+from swarmpy.model.objects import User
+from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission.admit import admit as admit_command
+from swarmpy.state.changes import Change
+from swarmpy.state.snapshot import ClusterState
+
+
+def check(state: ClusterState, user: User | None, command: c.AnyCommand) -> None:
+    """Apply the rule of a command that `admit` does not handle. Raises PermissionDenied."""
+    if (limited := restricted(user)) is not None:
+        from swarmpy.plan.access import commands
+
+        commands.check(state, limited, command)
+
+
+def admit(
+    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool], user: User | None
+) -> tuple[list[Change], c.Result]:
+    """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
+    if (limited := restricted(user)) is None:
+        changes, result = admit_command(now, state, command, voters)
+    else:
+        from swarmpy.plan.access import commands
+
+        changes, result = commands.admit(now, state, command, voters, limited)
+    if isinstance(command, c.CreateService | c.UpdateService | c.RecordImage | c.RecordPlatforms) and (
+        state.users.rows or any(image.pushed_for for image in state.images.rows.values())
+    ):
+        from swarmpy.plan.access import boundaries
+
+        changes = boundaries.enforce(state, command, changes, limited)
+    return changes, result

@@ -1,0 +1,275 @@
+"""A deployer's commands: the rule for each, and their admission.
+
+A rule checks what a command acts on, before admission can reveal anything about it. The specs that admission
+would store are then checked as they are resolved, whichever command changes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
+from swarmpy.model.grants import Grant
+from swarmpy.model.images import repository_of
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.objects import Image, Network, Service, StoredFile, User
+from swarmpy.model.specs import compact_json, file_view, network_view, parse_spec, service_view
+from swarmpy.plan.access import specs
+from swarmpy.plan.access.fields import Need
+from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
+from swarmpy.plan.admission.admit import admit as admit_command
+from swarmpy.plan.volumes.mounts import STACK_LABEL
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+
+Rule = Callable[[ClusterState, User, Any], None]
+"""Raises PermissionDenied unless the deployer may send the command."""
+Admitted = tuple[list[Change], c.Result]
+
+
+def admin_only(_state: ClusterState, user: User, command: c.Command) -> None:
+    """The rule of a command that concerns the cluster, or that only its nodes and leader send."""
+    tag = command.__struct_config__.tag
+    raise PermissionDenied(f"user {user.name} is a {user.role}, and {tag} needs the role admin")
+
+
+def _check_own(user: User, kind: str, item: Service | Network | StoredFile | None) -> None:
+    if item is not None:  # otherwise admission says that it is missing
+        specs.check_stack(user, stack_of(item), f"{kind} {item.name}")
+
+
+def own_service(state: ClusterState, user: User, command: Any) -> None:
+    """The rule of a command on the service whose ID is in its field `service`."""
+    _check_own(user, "service", state.services.get(command.service))
+
+
+def _own_services(state: ClusterState, user: User, command: c.RebalanceServices) -> None:
+    for key in command.plans:
+        _check_own(user, "service", state.services.get(key))
+
+
+def _new_service(_state: ClusterState, user: User, command: c.CreateService) -> None:
+    spec = service_view(command.spec)
+    specs.check_stack(user, spec.labels.get(STACK_LABEL, ""), f"service {spec.name}".strip())
+
+
+def _new_network(state: ClusterState, user: User, command: c.CreateNetwork) -> None:
+    specs.check_object(state, user, "network", network_view(command.spec))
+
+
+def _own_network(state: ClusterState, user: User, command: c.RemoveNetwork) -> None:
+    _check_own(user, "network", state.networks.get(command.network))
+
+
+def _new_file(state: ClusterState, user: User, command: c.CreateFile) -> None:
+    specs.check_object(state, user, command.kind, file_view(command.spec))
+
+
+def _own_file(state: ClusterState, user: User, command: c.UpdateFile | c.ReviseFile | c.RemoveFile) -> None:
+    kind = REGISTRY[command.kind]
+    if (item := state.table(kind).get(command.id)) is None:
+        return
+    _check_own(user, command.kind, latest := state.named(kind, item.name))
+    if latest and not isinstance(command, c.RemoveFile) and command.spec:
+        if (spec := file_view(command.spec)).labels.get(STACK_LABEL) != stack_of(latest):
+            raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can change the stack of an object")
+        specs.check_object(state, user, command.kind, spec)
+
+
+def check_volume(state: ClusterState, user: User, name: str) -> None:
+    """Raise PermissionDenied unless the user's stacks could mount the volume."""
+    needed = Grant("volume", name)
+    for owner in owners(state, user):
+        ordinary = all(owner.has_grant(Grant("volume-driver", one.driver)) for one in owner.definitions(name))
+        if owner.has_grant(needed) or (ordinary and owner.owns_volume(name)):
+            return
+    raise specs.refusal(_likely_stack(user, name), [Need(f"volume {name}", needed)])
+
+
+def own_volume(state: ClusterState, user: User, command: Any) -> None:
+    """The rule of a command on the volume in its field `name`, or those in `names`."""
+    for name in getattr(command, "names", None) or (getattr(command, "name", ""),):
+        check_volume(state, user, name)
+
+
+def pushing_stack(state: ClusterState, user: User, name: str) -> str:
+    """Return the stack for which the user may push or untag the image `name`. Raises PermissionDenied."""
+    repository = repository_of(name)
+    if found := next((owner for owner in owners(state, user) if owner.may_push(repository)), None):
+        return found.stack
+    stack = _likely_stack(user, repository)
+    field = f"the image name {repository}, which is not {stack.lower()}-NAME or is used by another stack,"
+    raise specs.refusal(stack, [Need(field, Grant("push", repository))])
+
+
+def _own_image_name(state: ClusterState, user: User, command: Any) -> None:
+    pushing_stack(state, user, command.name)
+
+
+def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> None:
+    """Each step is a command of the same user, and is checked when it is applied."""
+    specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
+
+
+RULES: dict[type[c.Command], Rule] = {
+    c.CreateService: _new_service,
+    **dict.fromkeys((c.UpdateService, c.RemoveService, c.RestartService, c.RunJob), own_service),
+    c.RebalanceServices: _own_services,
+    c.CreateNetwork: _new_network,
+    c.RemoveNetwork: _own_network,
+    c.CreateFile: _new_file,
+    **dict.fromkeys((c.UpdateFile, c.ReviseFile, c.RemoveFile), _own_file),
+    **dict.fromkeys((c.HoldVolume, c.ReleaseVolume, c.RecordVolume, c.ForgetVolume), own_volume),
+    **dict.fromkeys((c.MoveVolume, c.CancelMove), own_volume),
+    **dict.fromkeys((c.RecordImage, c.RecordPlatforms, c.UntagImage), _own_image_name),
+    c.StartRelease: _own_release,
+    **dict.fromkeys((c.InitCluster, c.UpdateCluster, c.ConfirmRotation, c.AddPools), admin_only),
+    **dict.fromkeys((c.UpdateAcme, c.CreateInternalCA, c.RecordCertificate), admin_only),
+    **dict.fromkeys((c.CreateUser, c.UpdateUser, c.RemoveUser, c.UpdateApi, c.UpdateGrants), admin_only),
+    **dict.fromkeys((c.UpdateNode, c.RemoveNode, c.JoinNode, c.RenewCertificate, c.SetRole), admin_only),
+    **dict.fromkeys((c.ObserveNode, c.ObserveHostAlive, c.LeaveCluster, c.DaemonStopping), admin_only),
+    **dict.fromkeys((c.ReportTasks, c.AdoptTask, c.AttachContainer, c.DetachContainer), admin_only),
+    **dict.fromkeys((c.AutoscaleService, c.AdvanceRelease, c.ReportMove, c.ReportSurvey), admin_only),
+    c.PruneImages: admin_only,
+}
+"""A command that is not listed is for admins only."""
+
+
+def check(state: ClusterState, user: User, command: c.AnyCommand) -> None:
+    """Apply the command's rule. Raises PermissionDenied."""
+    rule = RULES.get(type(command), admin_only)
+    if rule is not admin_only and user.role != "deployer":
+        raise PermissionDenied(f"user {user.name} is a {user.role}, and cannot change anything")
+    rule(state, user, command)
+
+
+def admit(
+    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool], user: User
+) -> Admitted:
+    """Return the changes and result of a command of a user who is not an admin. Raises ClusterError."""
+    command = _with_stack_label(state, user, command)
+    check(state, user, command)
+    try:
+        changes, result = admit_command(now, state, command, voters)
+    except ClusterError:  # a refusal comes first: a conflict would describe what another stack has
+        _check_as_sent(state, user, command)
+        raise
+    if isinstance(command, c.CreateService | c.UpdateService):
+        if (confined := _without_net_raw(state, command, changes)) is not None:
+            changes, result = admit_command(now, state, confined, voters)
+        changes, result = _without_old_credentials(state, command, changes, result)
+    elif isinstance(command, c.RecordImage | c.RecordPlatforms):
+        changes = [_keeping_known_image(state, change) for change in changes]
+    for change in changes:
+        if isinstance(change, Put) and isinstance(change.item, Service):
+            _check_service(state, user, change.item)
+    return changes, result
+
+
+def _check_as_sent(state: ClusterState, user: User, command: c.AnyCommand) -> None:
+    if isinstance(command, c.CreateService):
+        specs.check_additions(state, user, None, service_view(command.spec))
+    elif isinstance(command, c.UpdateService) and (old := state.services.get(command.service)):
+        specs.check_additions(state, user, old.requested, service_view(command.spec))
+
+
+def _check_service(state: ClusterState, user: User, new: Service) -> None:
+    old = state.services.get(new.id)
+    if old is not None and stack_of(old) not in user.stacks:  # a new revision of a file would update it
+        raise PermissionDenied("a service of another stack uses it too, so only an admin can change it")
+    before = specs_of(old) if old else []
+    for spec in specs_of(new):
+        if spec not in before:
+            # Labels may change on the released spec while another is held.
+            released = spec == new.view != new.requested.view
+            specs.check_service(state, user, old and (old if released else old.requested), spec)
+
+
+def _likely_stack(user: User, name: str) -> str:
+    return max((stack for stack in user.stacks if name.startswith(stack)), key=len, default=user.stacks[0])
+
+
+def _with_stack_label(state: ClusterState, user: User, command: c.AnyCommand) -> c.AnyCommand:
+    """Put a new object that is named STACK_NAME and has no stack into that stack."""
+    if not isinstance(command, c.CreateService | c.CreateNetwork | c.CreateFile):
+        return command
+    raw = parse_spec(command.spec)
+    if not isinstance(raw, dict) or not isinstance(labels := raw.get("Labels", {}), dict):
+        raise InvalidArgument("the spec and its labels must be JSON objects")
+    found = next((one for one in owners(state, user) if one.owns_name(str(raw.get("Name", "")))), None)
+    if found is None or STACK_LABEL in labels:
+        return command
+    return replace(command, spec=compact_json({**raw, "Labels": {**labels, STACK_LABEL: found.stack}}))
+
+
+def _services(changes: list[Change]) -> Iterator[Service]:
+    return (one.item for one in changes if isinstance(one, Put) and isinstance(one.item, Service))
+
+
+def _without_net_raw(
+    state: ClusterState, command: c.CreateService | c.UpdateService, changes: list[Change]
+) -> c.AnyCommand | None:
+    """Return the command with NET_RAW dropped, with which a task could pose as its neighbours. Return None
+    if it needs no change: a template that stays as it is must not restart its tasks.
+    """
+    new = next(_services(changes), None)
+    if new is None or (isinstance(command, c.UpdateService) and command.rollback == "previous"):
+        return None
+    old = state.services.get(new.id)
+    known = [specs.without_restarts(spec.task_template) for spec in (specs_of(old) if old else ())]
+    if all(specs.without_restarts(spec.task_template) in known for spec in specs_of(new)):
+        return None
+    dropped = service_view(command.spec).task_template.container.capability_drop
+    if {"ALL", "NET_RAW"} & {name.upper().removeprefix("CAP_") for name in dropped}:
+        return None
+    if Owner(state, stack_of(new)).has_grant(Grant("capability", "NET_RAW")):
+        return None
+    raw = parse_spec(command.spec)
+    raw["TaskTemplate"]["ContainerSpec"]["CapabilityDrop"] = sorted([*dropped, specs.NET_RAW])
+    return replace(command, spec=compact_json(raw))
+
+
+def _without_old_credentials(
+    state: ClusterState, command: c.CreateService | c.UpdateService, changes: list[Change], result: c.Result
+) -> Admitted:
+    """Keep stored registry credentials with their repository. With another, they would be sent to a registry
+    of the deployer's choice, or fetch another stack's image.
+    """
+    new = next(_services(changes), None)
+    if command.auth or new is None or (old := state.services.get(new.id)) is None:
+        return changes, result
+    previous = [
+        (old.requested.previous_spec, old.requested.previous_auth),
+        (old.previous_spec, old.previous_auth),
+    ]
+    known = {_credentials(part.spec, part.auth) for part in (old, old.held, old.active_canary) if part}
+    known |= {_credentials(*pair) for pair in previous}
+
+    def cleared(part: Any) -> Any:
+        moved = part and part.spec and part.auth and _credentials(part.spec, part.auth) not in known
+        return replace(part, auth="") if moved else part
+
+    safe = replace(cleared(new), held=cleared(new.held), canary=cleared(new.canary))
+    if safe == new:
+        return changes, result
+    warning = (
+        "the stored registry credentials are for another repository, and were dropped: pass "
+        "--with-registry-auth if the new image needs any"
+    )
+    changes = [Put(safe, one.cause) if isinstance(one, Put) and one.item is new else one for one in changes]
+    return changes, replace(result, warnings=(*result.warnings, warning))
+
+
+def _credentials(spec: str, auth: str) -> tuple[str, str]:
+    return repository_of(service_view(spec).task_template.container.image), auth
+
+
+def _keeping_known_image(state: ClusterState, change: Change) -> Change:
+    """Another stack may run the same image, so a deployer's push never replaces its layers."""
+    if isinstance(change, Put) and isinstance(change.item, Image) and change.item.id in state.images:
+        return Put(replace(change.item, layers=state.images[change.item.id].layers), change.cause)
+    return change

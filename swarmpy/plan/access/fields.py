@@ -1,0 +1,453 @@
+"""The rule for each field and label of a spec: which grant its value needs, if any.
+
+A field that is set but has no rule needs the grant `privileged`, and so a new field is denied until it is
+listed here. Fields that the typed views do not have never reach an Engine.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, NamedTuple
+
+import msgspec
+
+from swarmpy.model.grants import Grant
+from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import dependencies, devices
+from swarmpy.model.labels.registry import PREFIX
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.specs import base, container, files, network, service, task
+from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
+from swarmpy.plan.agent.tasks import api_socket
+from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.images import find, find_by_id
+from swarmpy.plan.scheduler.constraints import node_matches
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, STACK_LABEL, is_plain, requested_volume
+
+DEFAULT_REPLICAS = 100
+DEFAULT_CAPABILITIES = frozenset(
+    {"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE"}
+    | {"SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"}
+)
+"""Those that every container has, without NET_RAW."""
+SAFE_SYSCTLS = frozenset(
+    {"kernel.shm_rmid_forced", "net.core.somaxconn"}
+    | {f"net.ipv4.{name}" for name in ("ip_local_port_range", "ip_local_reserved_ports", "ping_group_range")}
+    | {f"net.ipv4.{name}" for name in ("ip_unprivileged_port_start", "tcp_fin_timeout", "tcp_syncookies")}
+    | {f"net.ipv4.tcp_keepalive_{name}" for name in ("intvl", "probes", "time")}
+)
+SAFE_ULIMITS = frozenset({"core", "cpu", "data", "fsize", "locks", "nofile", "nproc", "rss", "stack"})
+FILE_LOG_DRIVERS = frozenset({"json-file", "local", "none"})
+FILE_LOG_OPTIONS = frozenset(
+    {"compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "max-file", "max-size"}
+    | {"mode", "tag"}
+)
+PROXY_LABELS = ("traefik.", "caddy")
+"""Prefixes of the labels from which other programs take host names."""
+_TMPFS_OPTION = re.compile(
+    r"(no)?(exec|atime)|nosuid|nodev|r[ow]|(size|mode|uid|gid|nr_inodes)=[0-9]+[kmg%]?"
+)
+_IMAGE_ID = re.compile(r"(sha256:)?[0-9a-f]{12,64}(:latest)?(@.*)?|sha256:.*|[0-9a-f]{1,11}")
+
+
+class Need(NamedTuple):
+    """A setting that needs a grant."""
+
+    field: str
+    grant: Grant
+    detail: str = ""
+    """What else must stay as it is for the setting to count as unchanged."""
+    exact: bool = False
+    """Whether a wildcard does not cover it, because another stack uses it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """The spec under examination, and the stack that it is for."""
+
+    owner: Owner
+    spec: Any
+
+
+Rule = Callable[[Subject, Any], Iterable[Grant | Need]]
+"""Given the struct that has the field, returns what the field's value needs."""
+
+
+def free(_subject: Subject, _struct: Any) -> Iterable[Grant]:
+    """The rule of a field that concerns only the stack's own tasks. Structs in it have their own rules."""
+    return ()
+
+
+def privileged(_subject: Subject, _struct: Any) -> Iterable[Grant]:
+    """The rule of a field that weakens a container's confinement whenever it is set."""
+    return (Grant("privileged"),)
+
+
+def needs(owner: Owner, spec: base.Spec) -> list[Need]:
+    """Return what the spec needs and its stack has no grant for."""
+    found = dict.fromkeys(_walk(Subject(owner, spec), spec, ""))
+    return [
+        one for one in found if not (one.grant in owner.grants if one.exact else owner.has_grant(one.grant))
+    ]
+
+
+def _walk(subject: Subject, struct: base.Spec, path: str) -> Iterator[Need]:
+    rules = FIELDS.get(type(struct), {})
+    for name, encoded, default in _fields(type(struct)):
+        if (value := getattr(struct, name)) == default:
+            continue
+        for found in rules.get(name, privileged)(subject, struct):
+            need = found if isinstance(found, Need) else Need("", found)
+            yield need._replace(field=f"{path}{encoded}{need.field}")
+        for item in value if isinstance(value, tuple) else (value,):
+            if isinstance(item, base.Spec):
+                yield from _walk(subject, item, f"{path}{encoded}.")
+
+
+@cache
+def _fields(kind: type[base.Spec]) -> list[tuple[str, str, Any]]:
+    return [
+        (one.name, one.encode_name, one.default_factory() if callable(one.default_factory) else one.default)
+        for one in msgspec.structs.fields(kind)
+    ]
+
+
+# ---- labels
+
+
+def _routes(subject: Subject, _labels: Mapping[str, str]) -> Iterator[Grant | Need]:
+    specs = (spec for item in subject.owner.other_services for spec in specs_of(item))
+    taken = {route.host for spec in specs for route in spec.routes}
+    for route in subject.spec.routes:
+        grant = Grant("host", route.address)
+        named = any(one.covers(grant) and not one.value.startswith("*") for one in subject.owner.grants)
+        yield Need("", grant, exact=route.host in taken and not named)
+        if route.secret:
+            found = subject.owner.state.named(REGISTRY["secret"], route.secret)
+            if not (
+                stack_of(found) == subject.owner.stack if found else subject.owner.owns_name(route.secret)
+            ):
+                yield Need("", Grant("secret", route.secret), f"certificate of {route.host}")
+
+
+def _dependencies(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
+    owner = subject.owner
+    for name in dependencies.from_labels(labels):
+        found = owner.state.service_named(name)
+        if stack_of(found) != owner.stack if found else not name.startswith(f"{owner.stack.lower()}_"):
+            yield Need("", Grant("label", dependencies.LABEL), name)
+
+
+def _autoscale(subject: Subject, _labels: Mapping[str, str]) -> Iterable[Grant]:
+    return _count(policy.max) if (policy := policy_of(subject.spec)) else ()
+
+
+def _devices(_subject: Subject, labels: Mapping[str, str]) -> Iterator[Grant]:
+    return (Grant("device", device.source) for device in devices.request_of(labels).devices)
+
+
+def _privileged_mode(_subject: Subject, labels: Mapping[str, str]) -> Iterable[Grant]:
+    return [Grant("privileged")] * devices.request_of(labels).needs_privilege
+
+
+def _prefixed(rule: Rule, *names: str) -> dict[str, Rule]:
+    return {PREFIX + name: rule for name in names}
+
+
+LABELS: dict[str, Rule] = {
+    **_prefixed(_routes, "routes"),
+    **_prefixed(_dependencies, "depends-on"),
+    **_prefixed(_autoscale, "autoscale"),
+    **_prefixed(_devices, "devices"),
+    **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),
+    **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
+    **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
+    **_prefixed(free, "schedule", "schedule-catch-up", "schedule-history", "schedule-overlap"),
+    **_prefixed(free, "schedule-suspend", "schedule-timezone", "volume-affinity"),
+}
+"""The rules of swarmpy's labels on services and containers. Any other needs the grant `label`."""
+
+
+def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
+    labels, on_service = struct.labels, isinstance(struct, service.ServiceSpec | container.ContainerSpec)
+    for key, value in labels.items():
+        found: Iterable[Grant | Need] = ()
+        if key == ANONYMOUS_LABEL:  # the leader sets it in a task's copy of the template
+            continue
+        if on_service and key in LABELS:
+            found = LABELS[key](subject, labels)
+        elif key.lower().startswith(PREFIX) or (key == STACK_LABEL and value != subject.owner.stack):
+            found = [Need("", Grant("label", key), value)]
+        elif prefix := next((one for one in PROXY_LABELS if key.lower().startswith(one)), ""):
+            found = [Need("", Grant("label", f"{prefix}*"), value)]
+        for one in found:
+            yield (one if isinstance(one, Need) else Need("", one))._replace(field=f"[{key}]")
+
+
+# ---- the container
+
+
+def _image(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
+    owner, name = subject.owner, repository_of(spec.image)
+    if (image := find(owner.state, spec.image) or find_by_id(owner.state, spec.image)) is not None:
+        names = [repository_of(one) for one in (image.name, *image.tags)]  # the spec's is only its word
+        if not owner.owns_image(image) and not any(owner.has_grant(Grant("image", one)) for one in names):
+            yield Grant("image", name if name in names else names[0])
+    elif _IMAGE_ID.fullmatch(spec.image) or name == ENGINE_REPOSITORY:
+        yield Grant("image", "*")  # an Engine finds any of its images by ID
+    elif owner.is_private(name):
+        yield Grant("image", name)
+
+
+def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
+    for mount in spec.mounts:
+        source = name_pattern(mount.source, subject.spec.name)
+        if source is None or mount.type not in ("", "volume", "bind", "tmpfs"):
+            yield Grant("privileged")
+        elif mount.type == "bind":
+            yield bind_grant(spec, mount)
+        elif mount.type != "tmpfs":
+            yield from _volume(subject.owner, source or f"{subject.spec.name}.*", mount)
+
+
+def bind_grant(spec: container.ContainerSpec, mount: container.Mount) -> Grant:
+    """Return the grant that a bind mount needs."""
+    if api_socket.is_docker_socket(mount):
+        return Grant(
+            "docker-socket" if api_socket.access_mode(spec) == api_socket.READ_ONLY else "privileged"
+        )
+    if "{{" in mount.source or ".." in mount.source.split("/"):  # either may lead anywhere
+        return Grant("privileged")
+    return Grant("bind-ro" if mount.read_only else "bind", posixpath.normpath("/" + mount.source.lstrip("/")))
+
+
+def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant]:
+    wanted, known = requested_volume(mount), owner.definitions(name)
+    is_defined = any((one.driver, one.options) == (wanted.driver, wanted.options) for one in known)
+    if not is_plain(wanted) and not is_defined:
+        yield Grant("volume-driver", wanted.driver)
+    inherits = any(not owner.has_grant(Grant("volume-driver", one.driver)) for one in known)
+    if inherits or not owner.owns_volume(name):
+        yield Grant("volume", name.partition("*")[0] + "*" * ("*" in name))
+
+
+def _propagation(_subject: Subject, options: container.BindOptions) -> Iterable[Grant]:
+    return [Grant("privileged")] * options.propagation.endswith("shared")
+
+
+def _tmpfs_options(_subject: Subject, options: container.TmpfsOptions) -> Iterable[Grant]:
+    return [Grant("privileged")] * (
+        not all(_TMPFS_OPTION.fullmatch("=".join(one)) for one in options.options)
+    )
+
+
+def _capabilities(_subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
+    names = (name.upper().removeprefix("CAP_") for name in spec.capability_add)
+    return (Grant("capability", name) for name in names if name not in DEFAULT_CAPABILITIES)
+
+
+def _sysctls(_subject: Subject, spec: container.ContainerSpec) -> Iterator[Need]:
+    return (
+        Need("", Grant("sysctl", key), text) for key, text in spec.sysctls.items() if key not in SAFE_SYSCTLS
+    )
+
+
+def _ulimit(_subject: Subject, limit: container.Ulimit) -> Iterable[Need]:
+    return [Need("", Grant("ulimit", limit.name), repr(limit))] * (limit.name not in SAFE_ULIMITS)
+
+
+def _oom_score(_subject: Subject, spec: container.ContainerSpec) -> Iterable[Grant]:
+    return [Grant("privileged")] * (spec.oom_score_adj < 0)
+
+
+def _profile(_subject: Subject, profile: container.SecurityProfile) -> Iterable[Grant]:
+    return [Grant("privileged")] * (profile.mode != "default")
+
+
+def _files(kind: str) -> Rule:
+    def rule(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
+        state = subject.owner.state
+        for file in (file for file in spec.files if file.kind == kind):
+            found = state.table(REGISTRY[kind]).get(file.id)
+            name = found.name if found else file.name
+            found = state.named(REGISTRY[kind], name)  # the label of the latest revision counts
+            if not (stack_of(found) == subject.owner.stack if found else subject.owner.owns_name(name)):
+                yield Grant(kind, name)
+
+    return rule
+
+
+# ---- the task and the service
+
+
+def _log_driver(_subject: Subject, template: task.TaskTemplate) -> Iterator[Need]:
+    log = template.log_driver or container.LogDriver()
+    if log.name not in (*FILE_LOG_DRIVERS, "") or not FILE_LOG_OPTIONS.issuperset(log.options):
+        yield Need("", Grant("log-driver", log.name or "*"), repr(log))
+
+
+def _runtime(_subject: Subject, template: task.TaskTemplate) -> Iterable[Grant]:
+    return [Grant("privileged")] * (template.runtime != "container")
+
+
+def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate) -> Iterator[Grant]:
+    owner, state = subject.owner, subject.owner.state
+    for attachment in struct.networks:
+        found = state.networks.get(attachment.target) or state.network_named(attachment.target)
+        if not (stack_of(found) == owner.stack if found else owner.owns_name(attachment.target)):
+            yield Grant("network", found.name if found else attachment.target)
+        if found is not None:
+            yield from _claimed_names(subject, found.id, attachment)
+
+
+def _claimed_names(subject: Subject, network_id: str, attachment: task.NetworkAttachment) -> Iterator[Grant]:
+    """On a shared network, a name that is another stack's or looks like a domain would divert its clients."""
+    taken = {
+        name.lower()
+        for item in subject.owner.other_services
+        for spec in specs_of(item)
+        for other in spec.task_template.networks
+        if other.target == network_id
+        for name in (spec.name, *other.aliases)
+    }
+    hostname = name_pattern(subject.spec.task_template.container.hostname, subject.spec.name)
+    names = (*attachment.aliases, "*" if hostname is None else hostname)
+    others = {item.name.lower() for item in subject.owner.other_services} if taken else set()
+    for name in names if taken else ():
+        if name.lower() in taken | others or "." in name or (name == "*" and hostname is None):
+            yield Grant("alias", name)
+
+
+def _constraints(subject: Subject, placement: task.Placement) -> Iterable[Grant]:
+    nodes = subject.owner.state.nodes.rows.values()
+    roles = {node.role for node in nodes if node_matches(placement.constraints, node)}
+    return [Grant("managers")] * (roles == {Role.MANAGER} and any(node.role is Role.WORKER for node in nodes))
+
+
+def _count(number: int) -> list[Grant]:
+    return [Grant("replicas", str(number))] * (number > DEFAULT_REPLICAS)
+
+
+def _ports(_subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
+    for port in endpoint.ports:
+        protocol = port.protocol.lower() or "tcp"
+        value = f"{port.published_port}{f'/{protocol}' * (protocol != 'tcp')}"
+        if port.publish_mode.lower() == "host":
+            yield Need("", Grant("host-port", value), port.host_ip)
+        elif port.published_port:  # otherwise the cluster chooses one that is free
+            yield Need("", Grant("port", value), port.host_ip)
+
+
+# ---- networks
+
+
+def _network_driver(subject: Subject, _struct: Any) -> Iterable[Grant]:
+    return [Grant("network-driver", subject.spec.driver or "overlay")]
+
+
+def _network_options(subject: Subject, spec: network.NetworkSpec) -> Iterable[Grant]:
+    return () if spec.options.keys() <= {"encrypted", network.MTU_OPTION} else _network_driver(subject, spec)
+
+
+def _rules(unchecked: str = "", **checked: Rule) -> dict[str, Rule]:
+    return dict.fromkeys(unchecked.split(), free) | checked
+
+
+FIELDS: dict[type[base.Spec], dict[str, Rule]] = {
+    service.ServiceSpec: _rules(  # the name is checked with the stack
+        "name task_template mode update_config rollback_config endpoint_spec",
+        labels=_labels,
+        networks=_networks,
+    ),
+    service.Mode: _rules("replicated global_ replicated_job global_job"),
+    service.Empty: {},
+    service.Replicated: _rules(replicas=lambda _, mode: _count(mode.replicas)),
+    service.ReplicatedJob: _rules(
+        max_concurrent=lambda _, job: _count(job.max_concurrent),
+        total_completions=lambda _, job: _count(job.total_completions),
+    ),
+    service.UpdateConfig: _rules("parallelism delay failure_action monitor max_failure_ratio order"),
+    service.EndpointSpec: _rules("mode", ports=_ports),
+    service.Port: _rules("name protocol target_port published_port publish_mode host_ip source"),
+    task.TaskTemplate: _rules(
+        "container_spec resources restart_policy placement force_update",
+        plugin_spec=privileged,
+        runtime=_runtime,
+        networks=_networks,
+        log_driver=_log_driver,
+    ),
+    task.Resources: _rules("limits reservations swap_bytes memory_swappiness"),
+    task.Limits: _rules("nano_cpus memory_bytes pids"),
+    task.Reservations: _rules("nano_cpus memory_bytes generic_resources"),
+    task.GenericResource: _rules("discrete_resource_spec named_resource_spec"),
+    task.DiscreteResource: _rules("kind value"),
+    task.NamedResource: _rules("kind value"),
+    task.RestartPolicy: _rules("condition delay max_attempts window"),
+    task.Placement: _rules("preferences max_replicas platforms", constraints=_constraints),
+    task.Preference: _rules("spread"),
+    task.Spread: _rules("spread_descriptor"),
+    task.Platform: _rules("architecture os"),
+    task.NetworkAttachment: _rules("target aliases driver_opts"),
+    container.LogDriver: _rules("name options"),
+    container.ContainerSpec: _rules(
+        "command args hostname env dir user groups tty open_stdin read_only stop_signal stop_grace_period "
+        "healthcheck hosts dns_config isolation init capability_drop ulimits privileges",
+        image=_image,
+        labels=_labels,
+        mounts=_mounts,
+        sysctls=_sysctls,
+        capability_add=_capabilities,
+        oom_score_adj=_oom_score,
+        secrets=_files("secret"),
+        configs=_files("config"),
+    ),
+    container.Healthcheck: _rules("test interval timeout start_period start_interval retries"),
+    container.DNSConfig: _rules("nameservers search options"),
+    container.Ulimit: _rules("hard soft", name=_ulimit),
+    container.Mount: _rules(
+        "type source target read_only consistency bind_options volume_options tmpfs_options"
+    ),
+    container.BindOptions: _rules(
+        "non_recursive create_mountpoint read_only_force_recursive",
+        propagation=_propagation,
+        read_only_non_recursive=privileged,
+    ),
+    container.VolumeOptions: _rules("no_copy driver_config subpath", labels=_labels),
+    container.DriverConfig: _rules("name options"),
+    container.TmpfsOptions: _rules("size_bytes mode", options=_tmpfs_options),
+    container.Privileges: _rules(
+        "seccomp app_armor no_new_privileges", credential_spec=privileged, selinux_context=privileged
+    ),
+    container.SELinuxContext: _rules("disable user role type level"),
+    container.SecurityProfile: _rules(mode=_profile, profile=privileged),
+    files.SecretFile: _rules("id name file"),
+    files.ConfigFile: _rules("id name file", runtime=privileged),
+    files.FileTarget: _rules("name uid gid mode"),
+    files.FileSpec: _rules("name data driver templating", labels=_labels),
+    files.Driver: _rules("name options"),  # admission refuses all but the template driver
+    network.NetworkSpec: _rules(
+        "name scope internal attachable enable_ipv4 enable_ipv6 ipam",
+        driver=lambda subject, spec: _network_driver(subject, spec) if spec.node_local else (),
+        options=_network_options,
+        labels=_labels,
+        config_only=_network_driver,
+        config_from=lambda subject, spec: _network_driver(subject, spec) if spec.config_from.network else (),
+        ingress=privileged,
+        removed=privileged,
+    ),
+    network.IPAM: _rules(
+        "config",
+        driver=lambda subject, ipam: () if ipam.driver == "default" else _network_driver(subject, ipam),
+        options=_network_driver,
+    ),
+    network.IPAMConfig: _rules(
+        "ip_range gateway auxiliary_addresses", subnet=lambda _, config: [Grant("subnet", config.subnet)]
+    ),
+    network.ConfigReference: _rules("network"),
+}
+"""By struct, the rule of each field. Some that are free here are covered by the rule of their parent."""

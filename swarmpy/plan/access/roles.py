@@ -1,0 +1,30 @@
+"""What each role may do."""
+
+from __future__ import annotations
+
+from swarmpy.model.objects import User
+
+ACTIONS = READ, LOGS, READ_VALUES, DEPLOY, EXEC, ADMIN = (
+    "read",
+    "logs",
+    "read-values",
+    "deploy",
+    "exec",
+    "admin",
+)
+USER_GRANTS = (EXEC,)
+"""The actions that are granted to a deployer one by one."""
+_BY_ROLE = {"viewer": (READ, LOGS), "deployer": (READ, LOGS, READ_VALUES, DEPLOY), "admin": ACTIONS}
+
+
+def actions_of(user: User | None) -> tuple[str, ...]:
+    """Return what the user may do in its stacks. None stands for the local socket."""
+    if user is None:
+        return ACTIONS
+    granted = (action for action in USER_GRANTS if action in user.grants and user.role == "deployer")
+    return (*_BY_ROLE[user.role], *granted)
+
+
+def restricted(user: User | None) -> User | None:
+    """Return the user if permissions apply to it: None for an admin, as for the local socket."""
+    return user if user is not None and user.role != "admin" else None

@@ -1,0 +1,160 @@
+"""Whether a deployer may store a spec: its stack, its name, and the grants that its fields need.
+
+An admin may have given a service something for which its stack has no grant. If that is a port or another of
+`KEPT_KINDS`, the service keeps it through any update. Anything else serves whatever the container runs, so a
+deployer may then change only how many tasks run and when, or return to an earlier spec that had it too.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import PermissionDenied
+from swarmpy.model.grants import Grant
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import autoscale
+from swarmpy.model.objects import Service, Task, User
+from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate, service_view
+from swarmpy.plan.access import fields
+from swarmpy.plan.access.fields import Need
+from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
+from swarmpy.plan.releases.specs import text_of
+from swarmpy.plan.volumes.mounts import STACK_LABEL
+from swarmpy.state.snapshot import ClusterState
+
+KEPT_KINDS = frozenset(
+    {"alias", "host", "host-port", "image", "label", "log-driver", "managers", "port", "replicas", "sysctl"}
+    | {"ulimit"}
+)
+NET_RAW = "CAP_NET_RAW"
+MAX_LISTED = 10
+
+
+def check_stack(user: User, stack: str, subject: str) -> None:
+    """Raise PermissionDenied unless the user deploys `stack`, which `subject` is or would be a part of."""
+    if user.role != "deployer":
+        raise PermissionDenied(f"user {user.name} is a {user.role}, and cannot change {subject}")
+    if stack not in user.stacks:
+        raise PermissionDenied(
+            f"{subject} is not in a stack of user {user.name} ({', '.join(user.stacks)}): the label "
+            f"{STACK_LABEL} names an object's stack, and an admin adds a stack to the user with 'swarmpy "
+            f"user update --stack-add STACK {user.name}'"
+        )
+
+
+def refusal(stack: str, needs: Sequence[Need], context: str = "") -> PermissionDenied:
+    """Return the error that names each field and its grant, and the command that gives them all."""
+    by_grant: dict[Grant, Need] = {}
+    for need in needs:
+        by_grant.setdefault(need.grant, need)
+    shown = [(need.field[:150], str(need.grant)[:300]) for need in list(by_grant.values())[:MAX_LISTED]]
+    listed = "; ".join(f"{field} needs the grant {grant}" for field, grant in shown)
+    command = shlex.join(["swarmpy", "grant", "add", stack, *(grant for _, grant in shown)])
+    return PermissionDenied(f"{listed}{context}. An admin can allow that with: {command}")
+
+
+def check_object(state: ClusterState, user: User, kind: str, spec: NetworkSpec | FileSpec) -> None:
+    """Check the spec of a network, secret or config that is new or the user's. Raises PermissionDenied."""
+    stack = spec.labels.get(STACK_LABEL, "")
+    check_stack(user, stack, f"{kind} {spec.name}")
+    owner = Owner(state, stack)
+    found = fields.needs(owner, spec)
+    is_own = (existing := state.named(REGISTRY[kind], spec.name)) is not None and stack_of(existing) == stack
+    if not (is_own or owner.owns_name(spec.name) or owner.has_grant(Grant(kind, spec.name))):
+        found.insert(
+            0, Need(f"Name, which is not {stack}_NAME or fits another stack,", Grant(kind, spec.name))
+        )
+    if found:
+        raise refusal(stack, found)
+
+
+def check_additions(
+    state: ClusterState, user: User, old: Service | None, spec: ServiceSpec, declared: Collection[Grant] = ()
+) -> list[Need]:
+    """Check what `spec` adds to `old`, and return what both need. It may be unresolved, and refer to the
+    `declared` objects that its stack has yet to create. Raises PermissionDenied.
+    """
+    stack = spec.labels.get(STACK_LABEL, "")
+    check_stack(user, stack, f"service {spec.name}")
+    owner = Owner(state, stack)
+    if old is None and not owner.owns_name(spec.name):
+        raise PermissionDenied(
+            f"Name: a service of stack {stack} must be named {stack}_NAME, and not as if it were in another "
+            f"stack: rename {spec.name}"
+        )
+    if old is not None and stack_of(old) != stack:
+        raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can move a service to another stack")
+    needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
+    present = fields.needs(owner, old.view) if old and needed else []
+    if added := [need for need in needed if not any(_includes(one, need) for one in present)]:
+        raise refusal(stack, added)
+    return needed
+
+
+def check_service(state: ClusterState, user: User, old: Service | None, spec: ServiceSpec) -> None:
+    """Check a new service, or the change from `old`'s spec to the resolved `spec`. Raises
+    PermissionDenied.
+    """
+    needed = check_additions(state, user, old, spec)
+    powerful = [need for need in needed if _is_powerful(need)]
+    if old and powerful and _essence(state, spec) not in _approved(state, old):
+        context = (
+            ". The service has that from an admin, so a deployer can scale, restart and roll back the "
+            "service, but not change it otherwise"
+        )
+        raise refusal(stack_of(old), powerful, context)
+
+
+def _includes(present: Need, need: Need) -> bool:
+    """The field is ignored, because a spec as it was sent may have its networks in either of two places."""
+    return present[1:] == need[1:] or (need.grant.kind == "replicas" and present.grant.covers(need.grant))
+
+
+def _is_powerful(need: Need) -> bool:
+    """Return whether the container's processes can use the setting. A route's secret goes to the proxies."""
+    return need.grant.kind not in KEPT_KINDS and not (need.grant.kind == "secret" and need.detail)
+
+
+def _approved(state: ClusterState, service: Service) -> Iterator[Any]:
+    """Yield the essence of the specs that the service has had."""
+    yield _essence(state, service.view)
+    yield _essence(state, service_view(service.previous_spec))
+    for kept in state.indexes["release-spec", "object"].get(f"service/{service.name}", {}).values():
+        if kept.stack == stack_of(service):
+            yield _essence(state, service_view(text_of(kept)))
+
+
+def _essence(state: ClusterState, spec: ServiceSpec) -> tuple[Any, ...]:
+    """Return what decides what a service runs, where, and who reaches it. Templates can read its labels."""
+    template = without_restarts(spec.task_template)
+    networks = tuple(  # releases keep networks by name
+        replace(one, target=found.name if (found := state.networks.get(one.target)) else one.target)
+        for one in template.networks
+    )
+    dropped = tuple(name for name in template.container.capability_drop if name != NET_RAW)
+    container = replace(template.container, capability_drop=dropped)
+    labels = {key: value for key, value in spec.labels.items() if key != autoscale.LABEL}
+    return replace(template, networks=networks, container_spec=container), labels, spec.ports
+
+
+def without_restarts(template: TaskTemplate) -> TaskTemplate:
+    """Return the template without the counter that only forces a restart."""
+    return replace(template, force_update=0)
+
+
+def check_task_access(state: ClusterState, user: User, task: Task) -> None:
+    """Refuse exec in a task that has more than its stack's grants. Raises PermissionDenied."""
+    if (service := state.services.get(task.service_id)) is None:
+        raise PermissionDenied("the task's service has been removed")
+    check_stack(user, stack := stack_of(service), f"service {service.name}")
+    # The task may be older than its service's spec. The other way round, its slot may mean a newer task soon.
+    running = ServiceSpec(name=service.name, task_template=task.view)
+    needed = [
+        need for spec in (running, *specs_of(service)) for need in fields.needs(Owner(state, stack), spec)
+    ]
+    if powerful := [need for need in needed if _is_powerful(need)]:
+        raise refusal(stack, powerful, ". The task has that from an admin, so a deployer cannot enter it")

@@ -1,0 +1,183 @@
+"""The cluster state as a viewer or deployer sees it: only the objects of its stacks, and for a viewer without
+the values that may be credentials. API handlers read this in place of the state, so they need no filters.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import zlib
+from collections.abc import Callable, Iterable
+from functools import cached_property, lru_cache
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarmpy.model.grants import Grant
+from swarmpy.model.images import repository_of
+from swarmpy.model.kinds import REGISTRY, SERVICE
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.objects import Config, Image, ReleaseSpec, Service, Task, User
+from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan.access.ownership import owners, specs_of, stack_of
+from swarmpy.plan.volumes.mounts import STACK_LABEL
+from swarmpy.state.snapshot import ClusterState, build_indexes
+from swarmpy.state.table import Table
+
+_PASSWORD_HASH = re.compile(r"(basic-auth *= *[^:,;\n]*:)[^,;\n]*")
+_NO_HASH = f"$6$hidden${'.' * 86}"
+"""Takes the place of a route's password hash. The route must stay valid to be listed."""
+
+
+class Visibility:
+    """Decides which objects a user who is limited to some stacks may see."""
+
+    def __init__(self, state: ClusterState, user: User) -> None:
+        self.state, self.stacks, self._owners = state, user.stacks, owners(state, user)
+
+    @cached_property
+    def services(self) -> list[Service]:
+        """The services of the user's stacks."""
+        return [service for owner in self._owners for service in owner.own_services]
+
+    def tasks(self) -> Iterable[Task]:
+        """Yield their tasks, including those that are still stopping after their service was removed."""
+        for service in self.services:
+            yield from (self.state.task_map_of(service.id) or {}).values()
+        for key in self.state.removed_services_with_tasks():
+            tasks = self.state.tasks_of(key)
+            yield from (task for task in tasks if task.view.container.labels.get(STACK_LABEL) in self.stacks)
+
+    def labelled(self, kind: str) -> Iterable[Any]:
+        """Yield the networks, secrets or configs that the stacks own, use or are granted."""
+        used = {key for service in self.services for key in SERVICE.references(service)}
+        for item in self.state.table(REGISTRY[kind]).rows.values():
+            if stack_of(item) in self.stacks or self._is_granted(kind, item.name):
+                yield item
+            elif (kind, item.id) in used or (kind == "network" and item.view.ingress):
+                yield replace(item, data=b"") if kind == "config" else item
+
+    def sees_volume(self, name: str) -> bool:
+        """Return whether the volume belongs to one of the stacks, or is granted to one."""
+        return self._is_granted("volume", name) or any(owner.owns_volume(name) for owner in self._owners)
+
+    def images(self) -> Iterable[Image]:
+        """Yield the pushed images that the stacks may run, with their platforms' images."""
+        for image in self.state.images.rows.values():
+            granted = any(self._is_granted("image", repository_of(one)) for one in (image.name, *image.tags))
+            if granted or any(owner.owns_image(image) for owner in self._owners):
+                yield image
+                yield from filter(None, (self.state.images.get(variant.id) for variant in image.variants))
+
+    def certificates(self) -> Iterable[Any]:
+        """Yield the certificates of the stacks' routes."""
+        hosts = {
+            route.host for service in self.services for spec in specs_of(service) for route in spec.routes
+        }
+        return (item for host in hosts for item in self.state.certificates_of(host))
+
+    def _is_granted(self, kind: str, name: str) -> bool:
+        return any(owner.has_grant(Grant(kind, name)) for owner in self._owners)
+
+
+Selector = Callable[[Visibility], Iterable[Any]]
+
+
+def _by_stack(kind: str) -> Selector:
+    return lambda seen: (
+        one for one in seen.state.table(REGISTRY[kind]).rows.values() if one.stack in seen.stacks
+    )
+
+
+SELECTORS: dict[str, Selector | None] = {
+    "node": lambda seen: seen.state.nodes.rows.values(),
+    "service": lambda seen: seen.services,
+    "task": Visibility.tasks,
+    "network": lambda seen: seen.labelled("network"),
+    "secret": lambda seen: seen.labelled("secret"),
+    "config": lambda seen: seen.labelled("config"),
+    "volume": lambda seen: (one for one in seen.state.volumes.rows.values() if seen.sees_volume(one.name)),
+    "image": Visibility.images,
+    "certificate": Visibility.certificates,
+    "release": _by_stack("release"),
+    "release-spec": _by_stack("release-spec"),
+    "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
+    "guest": lambda _: (),
+    "user": None,
+}
+"""By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of
+them. A kind with None, or without an entry, is for admins only.
+"""
+
+
+@lru_cache(maxsize=20_000)
+def redact_spec(text: str) -> str:
+    """Return a service spec or task template (JSON) without the values that are often credentials."""
+    raw = parse_spec(text)
+    template = raw.get("TaskTemplate", raw)
+    container = template.get("ContainerSpec", {})
+    if "Env" in container:
+        container["Env"] = [f"{entry.partition('=')[0]}=" for entry in container["Env"]]
+    volumes = (
+        mount.get("VolumeOptions", {}).get("DriverConfig", {}) for mount in container.get("Mounts", ())
+    )
+    for driver in (template.get("LogDriver", {}), *volumes):
+        if "Options" in driver:
+            driver["Options"] = dict.fromkeys(driver["Options"], "")
+    if "TaskTemplate" in raw and ROUTES_LABEL in (labels := raw.get("Labels", {})):
+        labels[ROUTES_LABEL] = _PASSWORD_HASH.sub(lambda match: match[1] + _NO_HASH, labels[ROUTES_LABEL])
+    return compact_json(raw) if text else ""
+
+
+def _redacted(item: Any) -> Any:
+    match item:
+        case Service():
+            held, canary = (
+                part and replace(part, spec=redact_spec(part.spec)) for part in (item.held, item.canary)
+            )
+            spec, previous = redact_spec(item.spec), redact_spec(item.previous_spec)
+            return replace(item, spec=spec, previous_spec=previous, held=held, canary=canary)
+        case Task():
+            return replace(item, template=redact_spec(item.template))
+        case Config():
+            return replace(item, data=b"")
+        case ReleaseSpec(kind="service"):
+            return replace(
+                item, data=zlib.compress(redact_spec(zlib.decompress(item.data).decode()).encode())
+            )
+    return item
+
+
+class View:
+    """One user's view. It keeps the last result, and an object that has not changed keeps its identity."""
+
+    def __init__(self, user: User) -> None:
+        self._user = user
+        self._last: tuple[ClusterState, ClusterState] | None = None
+        self._redacted: dict[tuple[str, str], tuple[Any, Any]] = {}
+
+    def of(self, state: ClusterState) -> ClusterState:
+        """Return the part of `state` that the user may see."""
+        if self._last is None or self._last[0] is not state:
+            self._last = state, self._build(state)
+        return self._last[1]
+
+    def _build(self, state: ClusterState) -> ClusterState:
+        seen, earlier, self._redacted = Visibility(state, self._user), self._redacted, {}
+        tables: dict[str, Any] = {}
+        for name, kind in REGISTRY.items():
+            select, rows = SELECTORS.get(name), {}
+            for item in (
+                () if select is None else select(seen) if seen.stacks else state.table(kind).rows.values()
+            ):
+                rows[item.id] = item if self._user.role == "deployer" else self._redact(earlier, name, item)
+            tables[kind.table] = Table(rows)
+        cluster = state.cluster and replace(state.cluster, worker_token="", manager_token="", unlock_key="")
+        return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)
+
+    def _redact(self, earlier: dict[tuple[str, str], tuple[Any, Any]], kind: str, item: Any) -> Any:
+        known = earlier.get((kind, item.id))
+        pair = self._redacted[kind, item.id] = (
+            known if known and known[0] is item else (item, _redacted(item))
+        )
+        return pair[1]
