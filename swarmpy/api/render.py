@@ -22,6 +22,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Cluster, DeviceAccess, Node, Object, Resource, Service, Task
 from swarmpy.model.specs import SECOND, Port
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
+from swarmpy.plan.canary import notes as canary_notes
+from swarmpy.plan.canary.status import step_count
 from swarmpy.plan.cluster.ca_rotation import has_completed
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
@@ -74,6 +76,9 @@ def _raw(text: str) -> msgspec.Raw:
 def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
     """Render a service. `defaults` corresponds to ?insertDefaults=true."""
     result = object_meta(item)
+    if (canary := item.canary) is not None:
+        step = {"Step": canary.step + 1, "Steps": step_count(canary), "Percent": canary.percent}
+        result["Canary"] = {"State": canary.state, **step, "Message": canary_notes.summary(item, canary)}
     endpoint, item = _endpoint(item), item.requested
     if item.held is not None:
         result["HeldSince"] = timestamp(item.held.since)
@@ -87,6 +92,8 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
             update["StartedAt"] = timestamp(item.update.started_at)
         if item.update.completed_at:
             update["CompletedAt"] = timestamp(item.update.completed_at)
+        if item.update.by_user:
+            update["PausedByUser"] = True
         result["UpdateStatus"] = {**update, "Message": item.update.message}
     if item.last_execution:
         iteration = {"Index": item.spec_version}
@@ -151,7 +158,7 @@ def service_status(state: ClusterState, item: Service) -> Json:
 
     A task on a lost node keeps its last state but is no longer desired, so it does not count as running.
     """
-    tasks = state.tasks_of(item.id)
+    tasks = [task for task in state.tasks_of(item.id) if not task.is_canary]
     waits = [task.status.err for task in tasks if is_blocked(task)]
     return ({"VolumeWaits": waits} if waits else {}) | {
         "RunningTasks": sum(

@@ -23,6 +23,7 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.ca import CaApi
+from swarmpy.api.resources.canary import CanaryApi
 from swarmpy.api.resources.certificates import CertificatesApi
 from swarmpy.api.resources.cron import JobRunsApi
 from swarmpy.api.resources.events import EventHub, EventsApi
@@ -197,6 +198,7 @@ class ApiServer:
             ProgressApi(context),
             JobRunsApi(context),
             RebalanceApi(context),
+            CanaryApi(context),
             SummaryApi(context),
             StatsApi(context),
             TrafficApi(context),

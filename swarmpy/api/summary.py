@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Any
 
 from swarmpy.api.render import Json
+from swarmpy.api.render_canary import canary_status
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
@@ -169,6 +170,7 @@ def _service(state: ClusterState, health: ServiceHealth) -> Json:
         "converged": health.converged,
         "status": _status(health.status),
         "update": update and {"state": update.state, "message": update.message},
+        "canary": canary_status(state, service),
         "can_roll_back": bool(service.requested.previous_spec),
         "failing": health.failing,
         "pending": health.pending,
@@ -192,7 +194,10 @@ def _task(state: ClusterState, task: Task) -> Json:
         "node": task.node_id,
         "state": task.status.state.api_name,
         "desired": task.desired.api_name,
-        "outdated": service is not None and is_dirty(service, task, state.nodes.get(task.node_id)),
+        "canary": task.is_canary,
+        "outdated": service is not None
+        and not task.is_canary
+        and is_dirty(service, task, state.nodes.get(task.node_id)),
         "nano_cpus": reserved.nano_cpus,
         "memory_bytes": reserved.memory_bytes,
         "networks": [network.network_id for network in task.networks],

@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import build, devices, equivalents, routes, shortforms
+from swarmpy.compose import build, canary, devices, equivalents, routes, shortforms
 from swarmpy.compose.context import Context
 from swarmpy.compose.dependencies import CONDITIONS
 from swarmpy.compose.document import Node
@@ -263,6 +263,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "credential_spec": record({"file": string, "registry": string, **refused("config", "it is for Windows")}),
     "depends_on": short_or_long(_short_dependencies, named(_dependency)),
     "deploy": _deploy,
+    canary.KEY: canary.steps,
     routes.KEY: sequence(routes.route, single=True),
     "device_cgroup_rules": sequence(devices.cgroup_rule),
     "devices": sequence(devices.device),

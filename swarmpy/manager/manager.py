@@ -22,7 +22,7 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
-from swarmpy.manager.releases import ReleaseDriver
+from swarmpy.manager.releases import IDLE_TIMEOUT, ReleaseDriver
 from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
@@ -33,6 +33,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import DaemonStopping, LeaveCluster
 from swarmpy.model.ids import node_id_of
 from swarmpy.model.lifecycle import Role
+from swarmpy.plan.canary.status import with_canaries
 from swarmpy.ports import (
     Body,
     CallHandler,
@@ -300,6 +301,7 @@ class Manager:
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
                 releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
                 group.create_task(releases.run(), name="releases")
+                group.create_task(self._drive_canaries(), name="canaries")
                 group.create_task(self._reachability.run(), name="reachability")
                 if self._acme is not None:
                     issuer = issue_certificates(self._store, self._writer.submit, self._clock, self._acme)
@@ -308,6 +310,14 @@ class Manager:
             logger.info("leader services stopped: reason=%s", errors.exceptions[0])
         except* Exception:
             logger.exception("leader service failed, restarting leader services")
+
+    async def _drive_canaries(self) -> None:
+        while True:
+            while not with_canaries(state := self._store.state):
+                await self._store.wait_changed(state.version, timeout=IDLE_TIMEOUT)
+            from swarmpy.manager.canary import drive
+
+            await drive(self._store, self._streams.open, self._writer.submit, self._writer.now)
 
     # ------------------------------------------------------------ small handlers
 

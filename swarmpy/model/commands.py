@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     TaskStatus,
     User,
     UserRole,
+    VersionFigures,
     VolumeMove,
 )
 from swarmpy.model.streams.volumes import LocalVolume
@@ -108,6 +109,31 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
     auth: str = ""
     auth_from: str = "spec"
     rollback: str = ""
+    skip_canary: bool = False
+    """Set for the steps of a stack's rollback, and for a new revision of a secret."""
+
+
+UpdateAction = Literal["promote", "abort", "pause", "resume"]
+
+
+class ControlUpdate(Command, frozen=True, kw_only=True, tag="control-update"):
+    """POST /swarmpy/v1/services/{id}/ACTION, or the same for a stack. `services` are full IDs."""
+
+    services: tuple[str, ...]
+    action: UpdateAction
+
+
+class DecideCanary(Command, frozen=True, kw_only=True, tag="decide-canary"):
+    """The leader's figures and decision. It applies only to the step that it names, so never twice."""
+
+    service: str
+    spec_version: int
+    step: int
+    step_started_at: int
+    action: Literal["report", "advance", "abort"]
+    reason: str = ""
+    stable: VersionFigures = VersionFigures()
+    candidate: VersionFigures = VersionFigures()
 
 
 class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-service"):
@@ -530,6 +556,16 @@ class AdvanceRelease(Command, frozen=True, kw_only=True, tag="advance-release"):
     id: str
 
 
+ServiceCommand = (
+    CreateService
+    | UpdateService
+    | AutoscaleService
+    | RestartService
+    | RemoveService
+    | ControlUpdate
+    | DecideCanary
+)
+
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
@@ -560,6 +596,8 @@ AnyCommand = (
     | UpdateService
     | AutoscaleService
     | RestartService
+    | ControlUpdate
+    | DecideCanary
     | RunJob
     | RebalanceServices
     | RemoveService

@@ -88,7 +88,7 @@ def template_references(template: TaskTemplate) -> Iterator[Reference]:
 
 def _service_references(item: Service) -> Iterator[Reference]:
     yield from template_references(item.view.task_template)
-    if item.held:
+    if item.held or item.canary:
         yield from template_references(item.requested.view.task_template)
 
 
@@ -115,7 +115,7 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
-        "canary": lambda item: ("",) if item.active_canary else (),
+        "canary": lambda item: ("" if item.canary.active else item.canary.state,) if item.canary else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
     },
     references=_service_references,

@@ -457,6 +457,7 @@ class DependencyHold(StrictStruct, frozen=True, kw_only=True):
     """The spec of a held update; "" for a first start."""
     spec_version: int = 0
     auth: str = ""
+    skip_canary: bool = False
 
 
 class VersionFigures(StrictStruct, frozen=True, kw_only=True):
@@ -465,13 +466,17 @@ class VersionFigures(StrictStruct, frozen=True, kw_only=True):
     requests: int = 0
     errors: int = 0
     latency_ms: float = 0.0
+    """The p95; 0 if unknown."""
+
+
+CanaryAction = Literal["start", "step", "pause", "resume", "promote", "abort", "replace"]
 
 
 class CanaryDecision(StrictStruct, frozen=True, kw_only=True):
     """Something that happened to a canary, at cluster time `at` (ns) and with `percent` of the traffic."""
 
     at: int
-    action: Literal["start", "step", "pause", "resume", "promote", "abort", "replace"]
+    action: CanaryAction
     percent: int = 0
     reason: str = ""
 
@@ -497,6 +502,8 @@ class Canary(StrictStruct, frozen=True, kw_only=True):
     ended_at: int = 0
     reason: str = ""
     """What the step is waiting for, or why the canary ended."""
+    advanced_because: str = ""
+    """Why the previous step ended."""
     stable: VersionFigures = VersionFigures()
     candidate: VersionFigures = VersionFigures()
     """The figures of the current step, as last recorded."""
@@ -568,20 +575,26 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
     @property
     def requested(self) -> Service:
-        """The service as clients see it: with a held update as its spec, and the released spec before it."""
-        if self.held is None or not self.held.spec:
+        """The service as clients see it: with a held update or a canary's candidate as its spec, and the
+        released spec before it. A service never has both.
+        """
+        latest: DependencyHold | Canary
+        if self.held is not None and self.held.spec:
+            latest, since, message = self.held, self.held.since, "update waiting for dependencies"
+        elif self.canary is not None and self.canary.active:
+            latest, since = self.canary, self.canary.started_at
+            message = f"canary {self.canary.state} with {self.canary.percent}% of the traffic"
+        else:
             return self
         return msgspec.structs.replace(
             self,
-            spec=self.held.spec,
-            spec_version=self.held.spec_version,
-            auth=self.held.auth,
+            spec=latest.spec,
+            spec_version=latest.spec_version,
+            auth=latest.auth,
             previous_spec=self.spec,
             previous_spec_version=self.spec_version,
             previous_auth=self.auth,
-            update=UpdateStatus(
-                state="updating", started_at=self.held.since, message="update waiting for dependencies"
-            ),
+            update=UpdateStatus(state="updating", started_at=since, message=message),
         )
 
 

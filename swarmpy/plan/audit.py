@@ -34,6 +34,7 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
+from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
 from swarmpy.plan.diagnostics.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -62,6 +63,7 @@ ROUTINE_COMMANDS = (
     c.ReportMove,
     c.ReportSurvey,
     c.AutoscaleService,
+    c.DecideCanary,
     c.RecordCertificate,
     c.StartRelease,
     c.AdvanceRelease,
@@ -77,6 +79,7 @@ _UPDATE_PHRASES = {
     "rollback_completed": "service rollback completed",
     "rollback_paused": "service rollback paused",
 }
+_CONTROL_PHRASES = {"pause": "service update paused", "resume": "service update resumed"}
 _RUN_PHRASES = {
     "running": "job run started",
     "queued": "job run queued",
@@ -137,7 +140,7 @@ def describe_plan(before: ClusterState, changes: Iterable[Change]) -> list[Audit
     entries = []
     for entry, change in _describe(before, changes, None):
         explained = (*_UPDATE_PHRASES.values(), *_RUN_PHRASES.values(), *_REBALANCE_PHRASES.values())
-        if change.key[0] == "service" and entry.phrase not in explained:
+        if change.key[0] == "service" and entry.phrase not in explained and "reason" not in entry.fields:
             entry.fields["reason"] = change.cause
         entries.append(entry)
     return entries
@@ -174,7 +177,7 @@ def _describe_change(
         case Task():
             return [_task_failure(state, new)] if has_just_failed(old, new) else []
         case Service():
-            return [*_service(old, new, command), *_job_runs(old, new, command)]
+            return [*_service(old, new, command), *_job_runs(old, new, command), *_canary(old, new)]
         case Node():
             return _node(old, new, command)
         case Cluster():
@@ -222,21 +225,33 @@ def _service(old: Service | None, new: Service | None, command: c.AnyCommand | N
         yield AuditEntry(_REBALANCE_PHRASES[status.state], fields, warning=status.state == "failed")
     elif command is None and old.held and not new.held:
         yield AuditEntry("service released", fields)
-    elif old.spec != new.spec or old.held != new.held or isinstance(command, c.UpdateService):
-        if command is not None:
-            old, new = old.requested, new.requested
-        rolled_back = new.update is not None and new.update.state == "rollback_started"
-        was, now = _summary(old), _summary(new)
-        fields["changed"] = ",".join(changed_fields(_service_spec(old), _service_spec(new)))
-        for key in (key for key in now if was[key] != now[key]):
-            fields |= {key: now[key], f"old_{key}": was[key]}
-        if isinstance(command, c.AutoscaleService):
-            fields["reason"] = f"autoscale: {command.reason}"
-        yield AuditEntry("service rolled back" if rolled_back else "service updated", fields)
+    elif isinstance(command, c.ControlUpdate) and command.action in _CONTROL_PHRASES:
+        yield from [AuditEntry(_CONTROL_PHRASES[command.action], fields)] if old.update != new.update else []
+    elif old.active_canary and not new.active_canary and not isinstance(command, c.UpdateService):
+        return  # it was promoted or aborted, which has a line of its own
+    elif _has_new_spec(old, new) or isinstance(command, c.UpdateService):
+        yield _service_update(old, new, command, fields)
     elif new.update is not None and new.update.state != (old.update.state if old.update else ""):
         paused = new.update.state.endswith("paused")
         if phrase := _UPDATE_PHRASES.get(new.update.state):
             yield AuditEntry(phrase, {**fields, "reason": new.update.message if paused else None}, paused)
+
+
+def _has_new_spec(old: Service, new: Service) -> bool:
+    return (old.spec, old.requested.spec, old.held) != (new.spec, new.requested.spec, new.held)
+
+
+def _service_update(old: Service, new: Service, command: c.AnyCommand | None, fields: Fields) -> AuditEntry:
+    if command is not None:
+        old, new = old.requested, new.requested
+    rolled_back = new.update is not None and new.update.state == "rollback_started"
+    was, now = _summary(old), _summary(new)
+    fields["changed"] = ",".join(changed_fields(_service_spec(old), _service_spec(new)))
+    for key in (key for key in now if was[key] != now[key]):
+        fields |= {key: now[key], f"old_{key}": was[key]}
+    if isinstance(command, c.AutoscaleService):
+        fields["reason"] = f"autoscale: {command.reason}"
+    return AuditEntry("service rolled back" if rolled_back else "service updated", fields)
 
 
 def _job_runs(old: Service | None, new: Service | None, command: c.AnyCommand | None) -> Iterator[AuditEntry]:
@@ -248,6 +263,17 @@ def _job_runs(old: Service | None, new: Service | None, command: c.AnyCommand | 
     for run in changed_runs(old, new):
         warning = run.state in ("failed", "skipped")
         yield AuditEntry(_RUN_PHRASES[run.state], {**fields, **run_fields(run)}, warning)
+
+
+def _canary(old: Service | None, new: Service | None) -> Iterator[AuditEntry]:
+    if new is None or new.canary is None:
+        return
+    fields: Fields = {"service": new.name, "id": new.id, "stack": new.view.labels.get(NAMESPACE_LABEL)}
+    for decision in canary_notes.new_decisions(old, new):
+        details = canary_notes.decision_fields(new.canary, decision)
+        yield AuditEntry(
+            canary_notes.PHRASES[decision.action], {**fields, **details}, decision.action == "abort"
+        )
 
 
 def _summary(service: Service) -> Fields:

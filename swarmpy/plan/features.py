@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
-from swarmpy.model.labels import ROUTES_LABEL, autoscale, cron, dependencies, volumes
+from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, cron, dependencies, volumes
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
@@ -75,6 +75,7 @@ CANARIES = Feature("canaries and paused updates", 2)
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
     autoscale.LABEL: AUTOSCALE,
+    canary.LABEL: CANARIES,
     cron.LABEL: SCHEDULES,
     dependencies.LABEL: DEPENDENCIES,
 }
@@ -112,6 +113,7 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
 
 _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.AutoscaleService: AUTOSCALE,
+    commands.ControlUpdate: CANARIES,
     commands.RunJob: JOBS,
     commands.StartRelease: RELEASES,
     commands.RestartService: RESTARTS,

@@ -78,7 +78,7 @@ from swarmpy.model import acme, codec, compression, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, dependencies, devices, rebalance, releases, routes
+from swarmpy.model.labels import autoscale, canary, dependencies, devices, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
 from swarmpy.model.routes import Backend, ProxyConfig
@@ -889,6 +889,16 @@ def autoscale_policies(text: str) -> None:
         assert 1 <= policy.min <= policy.max
         assert policy.cpu > 0 or policy.memory > 0
         assert autoscale.MIN_WINDOW <= policy.window <= autoscale.MAX_WINDOW
+
+
+@target(_joined("5%:2m", ",25%", ",", ":", "%", "0", "99", "100", "30s", "1.5h", " ", "-", "\n", "²"))
+def canary_steps(text: str) -> None:
+    with suppress(ValueError):
+        steps = canary.parse(text)
+        shares = [step.percent for step in steps]
+        assert shares == sorted(set(shares))
+        assert 0 <= shares[0] <= shares[-1] <= 100
+        assert all(step.duration == 0 or step.duration >= canary.MIN_DURATION for step in steps)
 
 
 @target(_joined("https://", "ca.test", "ops@", ":", "443", "/dir", "[", "]", "\n", " ", "@"))

@@ -29,6 +29,7 @@ from swarmpy.model.kinds import NODE, REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Network, Node, Object, Service, StoredFile
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale.notes import autoscale_events
+from swarmpy.plan.canary.notes import canary_events, is_only_progress
 from swarmpy.plan.cron.notes import run_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.volumes.mounts import STACK_LABEL
@@ -188,6 +189,8 @@ def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             yield from _diff_kind(kind, old, new)
     for service, attributes in autoscale_events(old, new):
         yield _event(SERVICE, "autoscale", service, new.at, attributes)
+    for service, attributes in canary_events(old, new):
+        yield _event(SERVICE, "canary", service, new.at, attributes)
     for service, attributes in run_events(old, new):
         yield _event(SERVICE, "run", service, new.at, attributes)
     for volume, user in newly_left_behind(old, new):
@@ -206,6 +209,8 @@ def _diff_kind(kind: Kind[Any], old: ClusterState, new: ClusterState) -> Iterato
                 removed.append(_event(kind, "remove", before, new.at, {}))
         elif before is None and kind.revision(item) == 1:
             yield _event(kind, "create", item, item.created_at, {})
+        elif is_only_progress(before, item):
+            continue
         elif "update" in kind.events and (before is None or before.version != item.version):
             yield _event(kind, "update", item, item.updated_at, _changed_attributes(before, item))
     yield from removed

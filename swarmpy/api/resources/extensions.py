@@ -119,7 +119,7 @@ class ExtensionsApi:
         state = await self._context.control().read_state()
         service = lookup.service(state, request.match_info["id"])
         tasks = state.tasks_of(service.id)
-        current = [task for task in tasks if task.spec_version == service.spec_version]
+        current = [task for task in tasks if task.spec_version == service.spec_version and not task.is_canary]
         desired = [task for task in current if task.desired <= TaskState.COMPLETE]
         update = service.update
         return render.json_response(

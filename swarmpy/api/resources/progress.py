@@ -8,9 +8,11 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.render_canary import canary_status
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.cron.notes import status_line
+from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.failures import find_failing, is_current_failure, is_failure, log_task
 from swarmpy.plan.network import host_conflicts
@@ -68,6 +70,7 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     return {
         "state": service.update.state,
         "message": service.update.message,
+        **({"by_user": True} if service.update.by_user else {}),
         "error": _error(last) if last else "",
         "log_task": log_task(last),
     }
@@ -95,6 +98,8 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
+        "canary": canary_status(state, service),
+        "awaits_promotion": awaits_promotion(now, state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "failing": msgspec.to_builtins(find_failing(now, state, service, service_slots(state, service))),
         "failures": [

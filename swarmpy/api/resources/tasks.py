@@ -79,4 +79,6 @@ def _labels(state: ClusterState, item: Task) -> dict[str, str]:
 
 def _is_up_to_date(state: ClusterState, item: Task) -> bool:
     service = state.services.get(item.service_id)
-    return service is not None and not is_dirty(service.requested, item, state.nodes.get(item.node_id))
+    if service is None or item.is_canary:  # clients that count a canary would take the update for done
+        return False
+    return not is_dirty(service.requested, item, state.nodes.get(item.node_id))

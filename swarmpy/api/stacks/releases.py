@@ -20,6 +20,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan import features
+from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.releases import history, outcome, rollback, specs
 from swarmpy.plan.stack import Difference, StackError, Step
 from swarmpy.plan.stack.diff import differences
@@ -62,6 +63,12 @@ class ReleasesApi:
         if releases and releases[-1].state == "running":
             verdicts = outcome.judge_services(now, state, releases[-1])
             listed[-1]["progress"] = {name: verdict.text for name, verdict in verdicts.items()}
+            running = [
+                state.service_named(name) for name, one in verdicts.items() if one.state != "succeeded"
+            ]
+            listed[-1]["awaits_promotion"] = bool(running) and all(
+                service and awaits_promotion(now, state, service) for service in running
+            )
         target = history.last_successful(state, stack, releases[-1].number) if releases else None
         notice = "" if features.is_in_use(state, features.RELEASES) else NOT_RECORDED
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}

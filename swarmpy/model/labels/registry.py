@@ -17,6 +17,7 @@ _FLAGS = {"routes": "route"}
 
 LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.labels.autoscale:parse", ("replicated",)),
+    "canary": ("swarmpy.model.labels.canary:parse", ("replicated",)),
     "depends-on": ("swarmpy.model.labels.dependencies:parse", ()),
     "routes": ("swarmpy.model.labels.routes:parse", ("replicated", "global")),
     "schedule": ("swarmpy.model.labels.cron:parse_cron", _JOBS),

@@ -14,6 +14,7 @@ from swarmpy.plan import features
 from swarmpy.plan.admission import (
     adoption,
     autoscale,
+    canary,
     certificates,
     cluster,
     cron,
@@ -60,13 +61,7 @@ def _admit(
             return cron.run(now, state, command)
         case c.ReportTasks():
             return tasks.report(now, state, command)
-        case (
-            c.CreateService()
-            | c.UpdateService()
-            | c.AutoscaleService()
-            | c.RestartService()
-            | c.RemoveService()
-        ):
+        case _ if isinstance(command, c.ServiceCommand):
             return _admit_service(now, state, command)
         case c.StartRelease() | c.AdvanceRelease():  # see plan/releases/admission.py
             raise InvalidArgument("a release cannot be a step of another release")
@@ -82,11 +77,7 @@ def _admit(
             return _admit_cluster(now, state, command, voters)
 
 
-def _admit_service(
-    now: int,
-    state: ClusterState,
-    command: c.CreateService | c.UpdateService | c.AutoscaleService | c.RestartService | c.RemoveService,
-) -> tuple[list[Change], c.Result]:
+def _admit_service(now: int, state: ClusterState, command: c.ServiceCommand) -> tuple[list[Change], c.Result]:
     match command:
         case c.CreateService():
             return service.create(now, state, command)
@@ -96,6 +87,8 @@ def _admit_service(
             return autoscale.admit(now, state, command)
         case c.RestartService():
             return restart(now, state, command)
+        case c.ControlUpdate() | c.DecideCanary():
+            return canary.admit(now, state, command)
         case c.RemoveService():
             return service.remove(now, state, command)
 

@@ -71,7 +71,7 @@ def _is_adoptable(state: ClusterState, service: Service, task: Task) -> bool:
         return False
     if not (task.id.isascii() and task.id.isalnum() and len(task.id) == ID_LENGTH):
         return False
-    if task.slot < 0 or mode_of(service).per_node != (task.slot == 0):
+    if task.slot < 0 or task.is_canary or mode_of(service).per_node != (task.slot == 0):
         return False
     try:
         image, _ = task.view.container.image, task.endpoint_view

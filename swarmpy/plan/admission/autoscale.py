@@ -67,9 +67,11 @@ def is_in_sequence(service: Service, version: int, spec: ServiceSpec) -> bool:
     """Return whether `spec`, based on `version`, overwrites no change that its sender has not seen.
 
     The autoscaler's changes do not count while the spec keeps autoscaling on, because they are preserved.
+    Nor does the progress of a canary.
     """
     base = service.autoscale.base_version if service.autoscale and policy_of(spec) else 0
-    return (base or service.version) <= version <= service.version
+    progress = service.active_canary.base_version if service.active_canary else 0
+    return min(base or service.version, progress or service.version) <= version <= service.version
 
 
 def check_not_scaling(service: Service, updated: Service, command: UpdateService) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hmac
 import re
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,6 +18,7 @@ from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
 from swarmpy.plan.admission import certificates
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.canary.status import wants_canary
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -76,12 +79,28 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionRes
         changes.append(Put(replace(current, spec=text), f"{kind.name} update"))
     draft = state.with_changes(changes, at=now)
     old_ids = {revision.id for revision in revisions} - {current.id}
+    retarget = partial(_retarget_spec, kind, old_ids, current.id)
     for service in state.services_using(kind, old_ids):
         if service.id not in command.skip:
-            spec_text = _retarget_spec(service, kind, old_ids, current.id)
-            service_update = c.UpdateService(service=service.id, version=service.version, spec=spec_text)
-            changes += services.update(now, draft, service_update)[0]
+            changes += _update_user(now, draft, service, retarget, is_secret=isinstance(current, Secret))
     return changes, c.Result(id=current.id)
+
+
+def _update_user(
+    now: int, state: ClusterState, service: Service, retarget: Callable[[str], str], *, is_secret: bool
+) -> list[Change]:
+    """A new config is a new version, and may start a canary. A new secret reaches every task, because the
+    old one may be revoked.
+    """
+    if is_secret and service.active_canary:
+        updated, _ = services.update_both_versions(now, state, service, retarget, "a secret was updated")
+        return [Put(updated, "service update")]
+    is_latest = service.requested is service or bool(service.held and service.held.skip_canary)
+    command = c.UpdateService(
+        service=service.id, version=service.version, spec=retarget(service.requested.spec),
+        skip_canary=is_secret and is_latest and wants_canary(service.requested.view),
+    )  # fmt: skip
+    return services.update(now, state, command)[0]
 
 
 def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> AdmissionResult:
@@ -130,8 +149,8 @@ def _validate(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
     return spec
 
 
-def _retarget_spec(service: Service, kind: Kind[Any], old_ids: set[str], new_id: str) -> str:
-    spec, prefix = parse_spec(service.requested.spec), kind.name.title()
+def _retarget_spec(kind: Kind[Any], old_ids: set[str], new_id: str, text: str) -> str:
+    spec, prefix = parse_spec(text), kind.name.title()
     for reference in spec["TaskTemplate"]["ContainerSpec"].get(f"{prefix}s", ()):
         if reference[f"{prefix}ID"] in old_ids:
             reference[f"{prefix}ID"] = new_id

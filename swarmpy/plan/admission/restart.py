@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
-from swarmpy.model.commands import RestartService, Result, RunJob, UpdateService
+from swarmpy.model.commands import RestartService, Result, RunJob
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
@@ -22,12 +24,12 @@ def restart(now: int, state: ClusterState, command: RestartService) -> tuple[lis
         raise NotFound(f"service {command.service} not found")
     if service.runs is not None:  # an update would start no run
         return cron.run(now, state, RunJob(service=service.id, replace=True))
-    counter = (service.view.task_template.force_update + 1) % 2**64
-    forced = UpdateService(
-        service=service.id, version=service.version, spec=_with_force_update(service.spec, counter)
+    counter = (max(one.view.task_template.force_update for one in (service, service.requested)) + 1) % 2**64
+    # A restart is a repair: it runs the released spec, and is neither held nor a canary.
+    force = partial(_with_force_update, counter=counter)
+    restarted, warnings = services.update_both_versions(
+        now, state, service, force, "the service was restarted"
     )
-    # A restart is a repair: it runs the released spec and is never held.
-    restarted, warnings = services.apply_update(now, state, replace(service, held=None), forced)
     held = service.held
     if held is not None and held.spec:
         held = replace(held, spec=_with_force_update(held.spec, counter))

@@ -6,6 +6,7 @@ stored as the JSON that was sent, including unknown fields, plus the few fields 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -28,9 +29,12 @@ from swarmpy.plan.admission import autoscale, cron, dependencies, images, limits
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
+from swarmpy.plan.canary import obstacles, staging
+from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
+from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -65,6 +69,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
+    obstacles.check(state, None, service)
     return [Put(holds.hold_start(now, service), "service create")], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
     )
@@ -85,21 +90,53 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
         )
     updated, warnings = apply_update(now, state, service, command)
     autoscale.check_not_scaling(service, updated, command)
-    stored = holds.hold_update(now, _relabel_released(now, state, service, updated), updated)
+    obstacles.check(state, service.requested, updated)
+    stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
+    if service.active_canary and stored.canary and stored.canary.state == "promoted":
+        warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
     return [Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 
 
+def _store_update(now: int, state: ClusterState, old: Service, new: Service, *, skip_canary: bool) -> Service:
+    """Return `new`, or `old` with `new` as a held update or as a canary."""
+    if (canary := old.active_canary) is not None and staging.keeps_candidate(old, new):
+        return staging.carry_on(now, _relabel_released(now, state, old, new), canary, new)
+    record = staging.superseded(now, old)
+    old, new = replace(old, canary=record), replace(new, canary=record)
+    stored = holds.hold_update(now, _relabel_released(now, state, old, new), new)
+    if stored.held is not None:
+        return replace(stored, held=replace(stored.held, skip_canary=skip_canary))
+    return stored if skip_canary else staging.stage(now, state, old, stored)
+
+
+def update_both_versions(
+    now: int, state: ClusterState, service: Service, edit: Callable[[str], str], reason: str
+) -> tuple[Service, tuple[str, ...]]:
+    """Apply `edit` to the released spec at once, and to a canary's candidate, whose steps then start over.
+    Raises ClusterError.
+    """
+    updated, warnings, canary = service, tuple[str, ...](), service.active_canary
+    if (spec := edit(service.spec)) != service.spec:
+        command = UpdateService(service=service.id, version=service.version, spec=spec)
+        updated, warnings = apply_update(now, state, replace(service, held=None, canary=None), command)
+    if canary is None:
+        return replace(updated, canary=staging.superseded(now, service)), warnings
+    if (spec := edit(canary.spec)) != canary.spec:
+        canary = staging.start_over(now, replace(canary, spec=spec), reason)
+    return replace(updated, canary=canary), warnings
+
+
 def _relabel_released(now: int, state: ClusterState, service: Service, updated: Service) -> Service:
-    """Apply label changes made during a hold to the released spec too, so that a schedule can be suspended
-    or autoscaling changed. Labels that the released spec cannot have wait for the release.
+    """Apply label changes made during a hold or a canary to the released spec too, so that a schedule can be
+    suspended or a route changed. Labels that the released spec cannot have wait for the release.
     """
     if not (spec := holds.relabelled_spec(service, updated)):
         return service
     command = UpdateService(service=service.id, version=service.version, spec=spec)
     try:
-        applied, _ = apply_update(now, state, replace(service, held=None), command)
+        applied, _ = apply_update(now, state, replace(service, held=None, canary=None), command)
     except ClusterError:
         return service
     return replace(service, spec=applied.spec, autoscale=applied.autoscale, runs=applied.runs)
@@ -124,10 +161,14 @@ def _read_update(
 
 
 def _apply_rollback(now: int, state: ClusterState, service: Service) -> Service:
-    """Return the service after a manual rollback, which only discards a held update if there is one."""
+    """Return the service after a manual rollback, which only discards a held update or a canary if there is
+    one.
+    """
+    if (canary := service.active_canary) is not None:
+        return staging.aborted(now, state, service, canary, ROLLED_BACK)
     if service.held is not None and service.held.spec:
         return adopt_spec(replace(service, held=None), service.view.replicas)
-    rolled_back = adopt_spec(_roll_back(now, service), service.view.replicas)
+    rolled_back = adopt_spec(_roll_back(now, replace(service, canary=None)), service.view.replicas)
     resolve_networks(state, parse_spec(rolled_back.spec))  # its networks may have been removed
     _check_files(
         state, rolled_back.view, "; it was removed, so update the service instead of rolling it back"
@@ -166,12 +207,18 @@ def apply_update(
         previous_spec=previous[0],
         previous_spec_version=previous[1],
         previous_auth=previous[2],
-        update=None,
+        update=_kept_pause(service, text),
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
     stale = command.version != service.version
     updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
     return _start_job_iteration(now, state, service, updated), warnings
+
+
+def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:
+    """Return the status of an update that a user paused, unless `spec` is a new version."""
+    is_paused = service.update is not None and service.update.by_user
+    return service.update if is_paused and is_template_dirty(service, *spec_parts(spec)) is False else None
 
 
 def remove(now: int, state: ClusterState, command: RemoveService) -> AdmissionResult:
@@ -366,7 +413,8 @@ def _next_spec_version(state: ClusterState, service: Service) -> int:
     """Return an unused spec version: the next cluster state version, or a higher one if several commands in
     one batch update the same service.
     """
-    return max(state.version, service.spec_version, service.previous_spec_version) + 1
+    canary = service.canary.spec_version if service.canary else 0
+    return max(state.version, service.spec_version, service.previous_spec_version, canary) + 1
 
 
 def _existing_auth(service: Service, source: str) -> str:

@@ -10,6 +10,7 @@ from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
+from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.releases.warnings import release_warnings
@@ -68,6 +69,7 @@ CHECKS: tuple[Check, ...] = (
     _lost_image_volumes,
     dependency_warnings,
     _route_warnings,
+    canary_warnings,
     release_warnings,
     host_conflicts.service_warnings,
 )

@@ -65,6 +65,8 @@ def decide(
 ) -> tuple[AutoscaleService | None, History]:
     """Return the command to submit if the count or the status changes, and the history for the next call."""
     replicas, tasks = service.view.replicas, running_tasks(state, service)
+    if service.active_canary:
+        return _command(service, replicas, PAUSED, "a canary is running"), History()
     if service.update is not None and service.update.state in PAUSED_STATES:
         return _command(service, replicas, PAUSED, "the update is paused; update or roll back"), History()
     if is_updating(service) or any(is_dirty(service, task, state.nodes.get(task.node_id)) for task in tasks):

@@ -11,6 +11,7 @@ from swarmpy.model.labels.dependencies import COMPLETED, HEALTHY, STARTED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
+from swarmpy.plan.canary.status import needs_promotion
 from swarmpy.plan.diagnostics.failures import find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
@@ -58,7 +59,7 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
     """Yield the name and condition of each dependency that holds the service back."""
     for name, condition in conditions_of(service).items():
         other = state.service_named(name)
-        if other is None or other.held or _obstacle(service, other, condition):
+        if other is None or other.held or other.active_canary or _obstacle(service, other, condition):
             yield name, condition
         else:
             count, total = _count(state, other, condition)
@@ -87,6 +88,17 @@ def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     return found
 
 
+def awaits_promotion(now: int, state: ClusterState, service: Service) -> bool:
+    """Return whether the service's update goes on only after a command for its canary or a dependency's."""
+    queue = [service]
+    for current in queue:
+        if needs_promotion(now, current):
+            return True
+        others = (state.service_named(name) for name, _ in (unmet(state, current) if current.held else ()))
+        queue += [other for other in others if other is not None and other not in queue]
+    return False
+
+
 def summarize(found: list[Wait]) -> Wait:
     """Combine waits into one with the most severe state."""
     worst = max((wait.state for wait in found), key=_SEVERITY.index, default=_SEVERITY[0])
@@ -103,7 +115,11 @@ def _obstacle(service: Service, other: Service, condition: str) -> str:
 
 def _pause(service: Service) -> str:
     status = service.requested.update
-    return f"{status.message}; {_remedy(service)}" if status and status.state in PAUSED_STATES else ""
+    return (
+        f"{status.message}; {_remedy(service)}"
+        if status and status.state in PAUSED_STATES and not status.by_user
+        else ""
+    )
 
 
 def _remedy(dependency: Service) -> str:
@@ -119,6 +135,7 @@ def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, 
         task.slot_key
         for task in state.tasks_of(service.id)
         if task.desired == TaskState.RUNNING
+        and not task.is_canary
         and task.status.state in (TaskState.STARTING, TaskState.RUNNING)
         and not is_dirty(service, task, state.nodes.get(task.node_id))
     }
@@ -133,6 +150,10 @@ def _diagnose(now: int, state: ClusterState, service: Service, other: Service | 
         return Wait("blocked", obstacle)
     if other.held:
         return Wait("waiting", "it waits for its own dependencies")
+    if other.active_canary:
+        return Wait("waiting", "its canary has not been promoted")
+    if other.update is not None and other.update.by_user:
+        return Wait("waiting", other.update.message)
     if pause := _pause(other):
         return Wait("blocked", pause)
     return _diagnose_tasks(now, state, other, condition)

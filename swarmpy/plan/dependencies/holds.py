@@ -12,7 +12,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
-from swarmpy.plan.orchestrator.slots import spec_parts
+from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -57,7 +57,11 @@ def relabelled_spec(old: Service, new: Service) -> str:
     are. Return "" for any other update, and for a job that would run again.
     """
     latest = old.requested
-    if latest is old or spec_parts(latest.spec) != spec_parts(new.spec) or (old.view.is_job and not old.runs):
+    if (
+        latest is old
+        or is_template_dirty(latest, *spec_parts(new.spec))
+        or (old.view.is_job and not old.runs)
+    ):
         return ""
     before, after, raw = latest.view.labels, new.view.labels, parse_spec(old.spec)
     kept = {key: value for key, value in old.view.labels.items() if before.get(key) == after.get(key)}

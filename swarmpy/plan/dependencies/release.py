@@ -10,6 +10,7 @@ from swarmpy.model.commands import UpdateService
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.canary import staging
 from swarmpy.plan.dependencies import conditions
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.dependencies.holds import held_services
@@ -71,4 +72,5 @@ def without_hold(now: int, state: ClusterState, service: Service) -> Service:
     released, _ = services.apply_update(now, state, service, command)
     if released.spec_version != service.spec_version < held.spec_version:
         released = replace(released, spec_version=held.spec_version)  # clients know it as the job iteration
-    return replace(released, held=None)
+    released = replace(released, held=None)
+    return released if held.skip_canary else staging.stage(now, state, service, released)

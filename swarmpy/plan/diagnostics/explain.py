@@ -15,6 +15,8 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
+from swarmpy.plan.canary import status as canaries
+from swarmpy.plan.canary.notes import canary_notes
 from swarmpy.plan.cron.notes import schedule_notes, status_line
 from swarmpy.plan.cron.runs import is_idle
 from swarmpy.plan.dependencies.release import hold_notes
@@ -50,6 +52,7 @@ FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...]
     schedule_notes,
     rebalance_notes,
     hold_notes,
+    canary_notes,
 )
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
@@ -108,9 +111,10 @@ def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
 def explain_service(now: int, state: ClusterState, service: Service) -> Explanation:
     """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
     slots, mode = service_slots(state, service), mode_of(service)
-    reports = tuple(task_report(state, slot, task) for slot in slots for task in _visible_tasks(state, slot))
+    shown = [*slots, *(Slot(task.slot, (task,)) for task in canaries.live_tasks(state, service))]
+    reports = tuple(task_report(state, slot, task) for slot in shown for task in _visible_tasks(state, slot))
     pending_task = next(
-        (task for slot in slots for task in slot.live if task.status.state < TaskState.ASSIGNED), None
+        (task for slot in shown for task in slot.live if task.status.state < TaskState.ASSIGNED), None
     )
     if pending_task is not None or not mode.per_node:
         sample = pending_task or new_task(state.at, state, service, len(slots) + 1, origin="explain")
@@ -126,9 +130,11 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
     summary += _failure_suffix(failing)
     if service.held:
         summary += f"; its {'first start' if service.awaits_start else 'update'} waits for dependencies"
+    elif (canary := service.active_canary) is not None:
+        summary += f"; a canary has {canary.percent}% of the traffic"
     if remedy and not volume_remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif not remedy and counts.converged and failing is None and not service.held:
+    elif not remedy and counts.converged and failing is None and not (service.held or service.active_canary):
         summary += ": converged"
     if is_idle(service):
         summary = f"idle: {status_line(service)}"
@@ -177,6 +183,8 @@ def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
 
 def _update_notes(state: ClusterState, service: Service, slots: list[Slot]) -> list[str]:
     status = service.update
+    if status is not None and status.by_user:
+        return [f"{status.message}: `swarmpy service resume {service.name}` continues it"]
     if status is not None and status.state == update.ROLLBACK_COMPLETED and not service.previous_spec:
         return ["the last update failed and was rolled back: the service runs the spec from before it"]
     if status is None or status.state in (update.COMPLETED, update.ROLLBACK_COMPLETED):

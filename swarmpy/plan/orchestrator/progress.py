@@ -36,8 +36,8 @@ class ServiceProgress:
 
 
 def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
-    """Count the tasks of a service."""
-    tasks = state.tasks_of(service.id)
+    """Count the tasks of a service, without those of a canary."""
+    tasks = [task for task in state.tasks_of(service.id) if not task.is_canary]
     live = [task for task in tasks if task.desired <= TaskState.RUNNING]
     running = [task for task in live if task.status.state == TaskState.RUNNING]
     current = [

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Set
 from typing import TypeVar
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.objects import Task
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.moves import is_unfinished_move
@@ -13,7 +14,7 @@ from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, build_slot
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.scheduler.placement import FAILURE_STATES
-from swarmpy.plan.types import TaskChanges
+from swarmpy.plan.types import TaskChange, TaskChanges
 
 P = TypeVar("P")
 
@@ -50,6 +51,7 @@ class SlotIndex:
         "_locations",
         "_usable_nodes",
         "broken",
+        "canaries",
         "changing",
         "dirty",
         "failed",
@@ -84,6 +86,8 @@ class SlotIndex:
         """Failed and rejected tasks, by ID."""
         self.kept: dict[str, Task] = {}
         """Tasks that were kept after a restore, by ID."""
+        self.canaries: dict[str, Task] = {}
+        """Canary tasks, by ID. They are in none of the other indexes."""
         self.versions: dict[int, int] = {}
         """Task count per spec version."""
         self.dirty: set[SlotKey] = set()
@@ -98,6 +102,7 @@ class SlotIndex:
 
     def apply(self, changed: TaskChanges) -> Collection[SlotKey]:
         """Apply task changes and return the affected slot keys."""
+        changed = self._without_canaries(changed)
         added = {new.slot_key: new for old, new in changed if old is None and new is not None}
         if len(added) == len(changed) and self._try_add_new(added):
             return added
@@ -123,6 +128,18 @@ class SlotIndex:
         for slot_key, tasks in touched.items():
             self._set_slot(slot_key, list(tasks.values()))
         return touched
+
+    def _without_canaries(self, changed: TaskChanges) -> TaskChanges:
+        others: list[TaskChange] = []
+        for pair in changed:
+            task = pair[1] or pair[0]
+            if task is None or task.slot <= MAX_REPLICAS:  # `is_canary`, without the cost of a call
+                others.append(pair)
+            elif pair[1] is None:
+                self.canaries.pop(task.id, None)
+            else:
+                self.canaries[task.id] = task
+        return others
 
     def _try_add_new(self, added: Mapping[SlotKey, Task]) -> bool:
         """Fast path for adding one task, desired running, to each of several new slots. Return False if it

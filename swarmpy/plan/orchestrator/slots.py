@@ -76,10 +76,11 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
 
 
 def service_slots(state: ClusterState, service: Service) -> list[Slot]:
-    """Return the service's slots, sorted by key."""
+    """Return the service's slots, sorted by key. Those of canary tasks are left out."""
     by_slot: dict[SlotKey, list[Task]] = {}
     for task in (state.task_map_of(service.id) or {}).values():
-        by_slot.setdefault(task.slot_key, []).append(task)
+        if not task.is_canary:
+            by_slot.setdefault(task.slot_key, []).append(task)
     # All slot keys of a service have the same type, so they are comparable.
     slots = (build_slot(slot_key, by_slot[slot_key]) for slot_key in sorted(by_slot))
     return [slot for slot in slots if slot.tasks]

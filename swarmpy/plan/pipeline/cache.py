@@ -242,7 +242,7 @@ class PlannerCache:
     def _mark_removed(self, service_id: str, cached: ServiceCache) -> None:
         """Mark a service as removed, keeping its remaining slots."""
         self._drop_service(service_id)
-        if cached.slot_index.slots:
+        if cached.slot_index.slots or cached.slot_index.canaries:
             removed = self.services[service_id] = ServiceCache(None, cached.slot_index)
             removed.slot_index.mark_all_dirty()
             self.dirty_services[service_id] = removed
@@ -268,7 +268,7 @@ class PlannerCache:
             self._requeue_slots(service_id, slot_keys)
             if len(batch) == TASK_BATCH_SIZE:
                 yield
-        if cached.service is None and not cached.slot_index.slots:
+        if cached.service is None and not (cached.slot_index.slots or cached.slot_index.canaries):
             self._drop_service(service_id)
 
     def _sync_tasks(self, old: ClusterState, state: ClusterState, rebuilt: set[str]) -> Iterator[None]:

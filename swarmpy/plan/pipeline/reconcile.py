@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
+from swarmpy.plan.canary import tasks as canary
 from swarmpy.plan.cluster import ca_rotation, garbage
 from swarmpy.plan.cron import planner as cron
 from swarmpy.plan.dependencies import release
@@ -227,6 +228,14 @@ def _has_kept_tasks(cached: ServiceCache) -> bool:
     return bool(cached.slot_index.kept)
 
 
+def _run_canary(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return canary.plan(now, state, cached.service, cached.slot_index)
+
+
+def _has_canary(cached: ServiceCache) -> bool:
+    return bool(cached.slot_index.canaries or (cached.service and cached.service.active_canary))
+
+
 def _is_changing(cached: ServiceCache) -> bool:
     return _is_rolling(cached) and bool(cached.slot_index.changing)
 
@@ -266,6 +275,7 @@ STEPS = (
     Step(service=_hand_over, applies_to=_has_kept_tasks, volatile=_has_kept_tasks),
     Step(service=_end_overlaps, applies_to=_is_changing),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
+    Step(service=_run_canary, applies_to=_has_canary, volatile=_has_canary),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
     Step(unallocated=addresses.allocate_tasks),

@@ -14,6 +14,7 @@ PROBLEMS: tuple[Source, ...] = (
     nodes.node_problems,
     services.service_problems,
     services.job_problems,
+    services.canary_problems,
     services.release_problems,
     certificates.route_problems,
     certificates.identity_problems,

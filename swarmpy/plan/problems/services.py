@@ -8,6 +8,8 @@ from typing import Literal
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.canary import notes as canary_notes
+from swarmpy.plan.canary.status import BY_USER
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import Wait
@@ -47,7 +49,7 @@ class ServiceHealth:
     @property
     def converged(self) -> bool:
         """Whether it runs as requested."""
-        return self.counts.converged and not self.held
+        return self.counts.converged and not self.held and not self.service.active_canary
 
     @property
     def volatile(self) -> bool:
@@ -61,7 +63,7 @@ class ServiceHealth:
         update = self.service.update
         if self.volume_wait:
             return Status(tone, "Waiting for a volume", self.volume_wait)
-        if update and update.state.endswith("paused"):
+        if update and update.state.endswith("paused") and not update.by_user:
             return Status(
                 tone, f"{'Update' if update.state == 'paused' else 'Rollback'} paused", update.message
             )
@@ -99,6 +101,10 @@ class ServiceHealth:
 
     def _progress(self) -> Status:
         update, total = self.service.update, self.counts.total
+        if (canary := self.service.active_canary) is not None:
+            return Status("busy", f"Canary {canary.percent}%", canary_notes.summary(self.service, canary))
+        if update and update.by_user:
+            return Status("busy", "Paused", update.message)
         if update and update.state in ("updating", "rollback_started"):
             return Status("busy", "Updating" if update.state == "updating" else "Rolling back")
         if not mode_of(self.service).rolling:
@@ -114,7 +120,8 @@ class ServiceHealth:
 
 def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
     """Examine a service's tasks."""
-    tasks, counts = state.tasks_of(service.id), compute_progress(state, service)
+    tasks = [task for task in state.tasks_of(service.id) if not task.is_canary]
+    counts = compute_progress(state, service)
     failing = None
     if any(task.not_before or is_failure(task) for task in tasks):
         failing = find_failing(now, state, service, service_slots(state, service))
@@ -200,6 +207,28 @@ def job_problems(facts: Facts) -> Iterator[Problem]:
                 link=f"services/{service.id}",
                 stack=history.stack_of(service),
                 delay=0,
+            )
+
+
+def canary_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the canaries that were aborted recently without a command. In a stack, the release fails too."""
+    for service in facts.state.indexes["service", "canary"].get("aborted", {}).values():
+        canary, stack = service.canary, history.stack_of(service)
+        if canary is None or canary.reason in BY_USER or facts.now - canary.ended_at > EVENT_LIFETIME:
+            continue
+        release = history.latest(facts.state, stack)
+        if release is None or (release.state != "running" and release.ended_at < canary.ended_at):
+            yield Problem(
+                kind="canary",
+                subject=f"{service.id}/{canary.spec_version}",
+                name=service.name,
+                severity="warning",
+                label="Canary aborted",
+                detail=canary.reason,
+                fix=f"see 'swarmpy explain {service.name}'; the stable version keeps running",
+                link=f"services/{service.id}",
+                stack=stack,
+                occurred_at=canary.ended_at,
             )
 
 

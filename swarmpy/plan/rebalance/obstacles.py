@@ -27,10 +27,13 @@ def wrong_mode(service: Service) -> str:
 
 def busy(state: ClusterState, service: Service) -> str:
     """Return which operation with a higher priority is replacing the service's tasks."""
+    if service.active_canary:
+        return "a canary is running"
     if service.update is not None and service.update.state in PAUSED_STATES:
         return "its update is paused"
     live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
-    if is_updating(service) or any(is_dirty(service, task, state.nodes.get(task.node_id)) for task in live):
+    outdated = (task.is_canary or is_dirty(service, task, state.nodes.get(task.node_id)) for task in live)
+    if is_updating(service) or any(outdated):
         return "it is being updated"
     for task in live:
         if moves.is_displaced(state, task):

@@ -8,6 +8,7 @@ from typing import Literal
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.failures import Failing, find_failing
 from swarmpy.plan.orchestrator import progress
@@ -59,6 +60,12 @@ def _judge_service(
     if wait := hold_status(now, state, service):
         hopeless = wait.state == "blocked" or (wait.state == "stalled" and elapsed >= PENDING_TIMEOUT)
         return Verdict("failed" if hopeless else "running", wait.reason)
+    if (canary := service.canary) is not None and canary.active:
+        return Verdict("running", canary_notes.summary(service, canary))
+    if canary and canary.state == "aborted" and kept and kept.id != specs.of_service(state, service).id:
+        return Verdict("failed", canary_notes.summary(service, canary))
+    if update is not None and update.by_user:
+        return Verdict("running", update.message)
     phase = update.state if update else ""
     counts = progress.compute_progress(state, service)
     failing = find_failing(now, state, service, service_slots(state, service))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgspec
+
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
@@ -11,6 +13,7 @@ from swarmpy.model.labels import cron, dependencies
 from swarmpy.model.objects import Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.stack import Stack, StackError, Step, networks, services
 from swarmpy.plan.stack.draft import Draft
@@ -119,10 +122,14 @@ def _check_restorable(draft: Draft, target: Release, spec: ServiceSpec) -> None:
 
 
 def _finish(state: ClusterState, step: Step, text: str, skipped_jobs: set[str]) -> Step:
-    """Keep a service from waiting for a job that will not run, and warn of an image that is only a name."""
+    """Keep a service from waiting for a canary or for a job that will not run, and warn of an image that is
+    only a name.
+    """
     if step.kind != "service" or step.action not in ("create", "update"):
         return step
     spec = service_view(text)
+    if isinstance(step.command, c.UpdateService) and wants_canary(spec):
+        step = replace(step, command=msgspec.structs.replace(step.command, skip_canary=True))
     if not skipped_jobs.isdisjoint(dependencies.from_labels(spec.labels)):
         step = replace(step, ignores_dependencies=True)
     image, service = spec.task_template.container.image, state.service_named(step.name)

@@ -73,7 +73,11 @@ class Draft:
         if not (mode := mode_of(service)).rolling:
             return mode.target_slots(self.state, service) if service.runs is None else 0
         tasks = (task for task in self.state.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
-        return sum(is_dirty(service, task, self.state.nodes.get(task.node_id)) for task in tasks)
+        return sum(
+            is_dirty(service, task, self.state.nodes.get(task.node_id))
+            for task in tasks
+            if not task.is_canary
+        )
 
     def derive_id(self, kind: str, name: str) -> str:
         """Return the ID for a new object."""

@@ -166,7 +166,7 @@ def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool)
     """Return what an update does even if the spec is unchanged, or ""."""
     if auth not in ("", old.auth):
         return "its registry credentials are replaced"
-    if old.update is not None and old.update.state in update.PAUSED_STATES:
+    if old.update is not None and old.update.state in update.PAUSED_STATES and not old.update.by_user:
         return "its paused update is resumed"
     if runs_once and has_exhausted_restarts(draft.state, old):
         return "the job has failed, and runs again"
@@ -191,7 +191,7 @@ def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator
                 "with 'swarmpy service update'"
             )
     yield from definition_conflicts(draft.state, latest)
-    if draft.steps[-1].action == "keep" and latest is not service:
+    if draft.steps[-1].action == "keep" and latest is not service and service.held:
         yield f"its update waits for its dependencies: see 'swarmpy explain {service.name}'"
 
 

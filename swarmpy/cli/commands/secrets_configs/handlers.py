@@ -74,9 +74,8 @@ def update(parsed: ParsedArgs) -> int:
     for service in response["Services"] if not parsed.get_bool("quiet") else ():
         warn(f"Updating service {service['Name']}")
     if not parsed.get_bool("detach"):
-        wait_for_services(
-            client, [item["ID"] for item in response["Services"]], quiet=parsed.get_bool("quiet")
-        )
+        ids = [item["ID"] for item in response["Services"]]
+        wait_for_services(client, ids, quiet=parsed.get_bool("quiet"), skip_canaries=kind == "secret")
     return 0
 
 

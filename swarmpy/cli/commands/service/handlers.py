@@ -56,6 +56,13 @@ def _format_replicas(service: dict[str, Any], mode: str) -> str:
     max_per_node = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("MaxReplicas") or 0
     if max_per_node and mode in ("replicated", "replicated job"):
         text += f" (max {max_per_node} per node)"
+    if (canary := service.get("Canary") or {}).get("State") in ("running", "paused"):
+        paused = ", paused" if canary["State"] == "paused" else ""
+        text += f" (canary {canary['Percent']}%, step {canary['Step']}/{canary['Steps']}{paused})"
+    elif canary.get("State") == "aborted":
+        text += " (canary aborted)"
+    elif (service.get("UpdateStatus") or {}).get("PausedByUser"):
+        text += " (update paused)"
     return f"{text} (waiting for a volume)" if status.get("VolumeWaits") else text
 
 

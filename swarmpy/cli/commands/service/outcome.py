@@ -64,6 +64,20 @@ class OutcomeReporter:
             text = f"service {status['name']}: a task failed: {update['error']}"
             self._report_task(client, text, update.get("log_task", ""))
 
+    def canary_end(self, client: Client, status: Status) -> None:
+        """Report the last log lines of a canary's failed task, or how to go on from a step without an end."""
+        name, canary = status["name"], status.get("canary") or {}
+        if canary.get("log_task"):
+            self._report_task(client, f"service {name}: a task of its canary failed", canary["log_task"])
+        elif status.get("awaits_promotion") and canary.get("active"):
+            commands = "promote|abort" if canary["step"] == canary["step_count"] else "promote|resume|abort"
+            self._report(
+                f"service {name} is not rolled out yet: its canary has {canary['percent']}% of the traffic "
+                f"until you run 'swarmpy service {commands} {name}'"
+            )
+        elif status.get("awaits_promotion"):
+            self._report(f"service {name} is not updated yet: it waits for the promotion of a dependency")
+
     def warnings(self, status: Status) -> None:
         """At the end of a wait, report what only running tasks reveal about the service."""
         for warning in status.get("warnings", ()):
@@ -97,7 +111,7 @@ class OutcomeReporter:
 def paused_update_warning(service: dict[str, Any]) -> str:
     """Return a warning for changing a service whose update or rollback is paused, or ""."""
     state = (service.get("UpdateStatus") or {}).get("State")
-    if state not in ("paused", "rollback_paused"):
+    if state not in ("paused", "rollback_paused") or service["UpdateStatus"].get("PausedByUser"):
         return ""
     return (
         f"Warning: the last {'update' if state == 'paused' else 'rollback'} of service "

@@ -15,7 +15,12 @@ from typing import Any
 
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
 from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
-from swarmpy.cli.commands.service.rollout import describe_counts, wait_for_services
+from swarmpy.cli.commands.service.rollout import (
+    CanaryWatch,
+    describe_counts,
+    describe_pause,
+    wait_for_services,
+)
 from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.format.progress import (
@@ -75,8 +80,13 @@ def wait_for_service(
     try:
         while not progress.poll(client):
             if skip_hold and progress.held_update:
-                warn(f"Warning: service {reference} has a held update: its tasks run the spec from before it")
-                wait_for_services(client, [progress.held_update], quiet=quiet, skip_holds=True)
+                warn(
+                    f"Warning: service {reference} has {progress.held_by}: its tasks run the spec "
+                    "from before it"
+                )
+                wait_for_services(
+                    client, [progress.held_update], quiet=quiet, skip_holds=True, skip_canaries=True
+                )
                 break
             time.sleep(POLL_INTERVAL)
     except KeyboardInterrupt:
@@ -99,7 +109,10 @@ class ServiceProgress:
         skip_hold: bool = False,
     ) -> None:
         self.held_update = ""
-        """With `skip_hold`, the service's ID once it is seen to have a held update."""
+        """With `skip_hold`, the service's ID once it is seen to have a held update or a canary."""
+        self.held_by = "a held update"
+        self._canary = CanaryWatch()
+        self._had_canary = False
         self._skip_hold = skip_hold
         self._hold_timer: HoldTimer | None = None
         self.reference = reference
@@ -120,15 +133,21 @@ class ServiceProgress:
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
-        if service.get("HeldSince"):
-            self._show_hold(read_status(client, service["ID"]))
-            return False
+        if service.get("HeldSince") and not self._had_canary:
+            status = read_status(client, service["ID"])
+            self._show_hold(status)
+            return not self.held_update and self._ends_for_promotion(client, status)
         if self._hold_timer is not None:
             self._hold_timer = None
             self._writer.update_line("dependencies", "ready")
         if schedule := (service.get("JobStatus") or {}).get("Schedule"):
             self._writer.print_line(f"scheduled job: {schedule['Summary']}")
             return True
+        if (done := self._poll_canary(client, service)) is not None:
+            return done
+        if (service.get("UpdateStatus") or {}).get("PausedByUser"):
+            self._writer.update_line("overall progress", describe_pause(self.reference))
+            return self._skip_hold  # scaling does not wait for an update
         state = (service.get("UpdateStatus") or {}).get("State", "")
         if state.startswith("rollback") and not self._manual_rollback:
             self.outcome.rollback(client, service)
@@ -141,6 +160,29 @@ class ServiceProgress:
             return False  # the update failed at the last moment
         self.outcome.shortfall(client, status)
         return True
+
+    def _poll_canary(self, client: Client, service: dict[str, Any]) -> bool | None:
+        """Return whether the wait is over, or None if it is not for a canary. Raises CommandError."""
+        state = (service.get("Canary") or {}).get("State")
+        if self._manual_rollback or not (self._had_canary or state in ("running", "paused", "aborted")):
+            return None
+        if self._skip_hold:
+            self.held_update, self.held_by = service["ID"], "a canary"
+            return False
+        status = read_status(client, service["ID"])
+        try:
+            text = self._canary.describe(status)
+        except CommandError as error:
+            self.outcome.canary_end(client, status | {"name": self.reference, "awaits_promotion": False})
+            raise CommandError(escape_control(f"service {self.reference}: {error.message}")) from None
+        self._had_canary = bool(text)
+        self._writer.update_line("canary", (text or status["canary"]["summary"]).removeprefix("canary "))
+        return self._ends_for_promotion(client, status)
+
+    def _ends_for_promotion(self, client: Client, status: dict[str, Any]) -> bool:
+        if status.get("awaits_promotion"):
+            self.outcome.canary_end(client, status)
+        return bool(status.get("awaits_promotion"))
 
     def _show_hold(self, status: dict[str, Any]) -> None:
         """Display what the service waits for. Raises CommandError if the wait is futile."""

@@ -42,6 +42,30 @@ def describe_counts(status: dict[str, Any]) -> str:
     return ", ".join(parts)
 
 
+def describe_pause(name: str) -> str:
+    """Return the progress of an update that a user has paused."""
+    return f"paused until 'swarmpy service resume {name}'"
+
+
+class CanaryWatch:
+    """Follows the canary of the update that a command waits for."""
+
+    def __init__(self) -> None:
+        self._id = 0
+
+    def describe(self, status: dict[str, Any]) -> str:
+        """Return a line about the running canary, or "" if the wait is for the service's own tasks. Raises
+        CommandError if it was aborted or replaced.
+        """
+        canary = status.get("canary") or {}
+        if self._id and (canary.get("id") != self._id or canary["state"] == "replaced"):
+            raise CommandError("its canary was replaced by a newer deployment")
+        if canary.get("state") == "aborted":
+            raise CommandError(canary["summary"])
+        self._id = canary["id"] if canary.get("active") else 0
+        return "; ".join(filter(None, (canary["summary"], canary["pending"]))) if self._id else ""
+
+
 @dataclass
 class RolloutProgress:
     """One service's rollout progress. An `unchanged` service that stays up skips the monitor period."""
@@ -56,13 +80,32 @@ class RolloutProgress:
     _up_since: float | None = None
     _pending_since: float | None = None
     _hold_timer: HoldTimer = field(default_factory=HoldTimer)
+    _canary: CanaryWatch = field(default_factory=CanaryWatch)
+
+    def _observe_waits(self, status: dict[str, Any], now: float) -> bool:
+        """Return whether the service waits for its dependencies, its canary or a command."""
+        is_history = self.unchanged and not (status.get("canary") or {}).get("active")
+        try:
+            canary = "" if is_history else self._canary.describe(status)
+        except CommandError as error:
+            self._fail(error.message)
+            return True
+        if held := status.get("held"):
+            self.text, self.done = describe_hold(held), bool(status.get("awaits_promotion"))
+            if self._hold_timer.gives_up(held, now):
+                self._fail(self.text)
+        elif canary:
+            self.text, self.done = canary, bool(status.get("awaits_promotion"))
+        elif (status.get("update") or {}).get("by_user"):
+            self.text = f"{describe_counts(status)}, {describe_pause(status['name'])}"
+        else:
+            return False
+        self.unchanged = False
+        return True
 
     def observe(self, status: dict[str, Any], now: float) -> None:
         """Update the progress from the service's `status` at time `now`, in seconds."""
-        if held := status.get("held"):
-            self.text, self.unchanged = describe_hold(held), False
-            if self._hold_timer.gives_up(held, now):
-                self._fail(self.text)
+        if self._observe_waits(status, now):
             return
         if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
             self.text, self.done = status["schedule"], True
@@ -119,6 +162,8 @@ class RolloutProgress:
 def _hint(status: dict[str, Any]) -> str:
     """Return what to do about a failed rollout."""
     name, failing = status["name"], status.get("failing") or {}
+    if (status.get("canary") or {}).get("state") == "aborted":
+        return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
     if status.get("held") or status["pending"]:  # tasks that have not started have no logs
         return f"see 'swarmpy explain {name}'"
     if failing.get("cause") == "exit code 0":
@@ -136,6 +181,7 @@ def wait_for_services(
     quiet: bool,
     unchanged: Collection[str] = (),
     skip_holds: bool = False,
+    skip_canaries: bool = False,
 ) -> None:
     """Wait until all services have converged. Raises CommandError listing those that failed."""
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
@@ -147,12 +193,15 @@ def wait_for_services(
         while waiting:
             statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(waiting)})["services"]
             for status in statuses:
+                if skip_canaries and (status.get("canary") or {}).get("active"):
+                    status.update(canary=None, awaits_promotion=False)
                 rollout = waiting[status["id"]]
                 rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
                 writer.update_line(status["name"], rollout.text)
                 outcomes[status["id"]].failures(client, status)
                 if rollout.done:
                     outcomes[status["id"]].warnings(status)
+                    outcomes[status["id"]].canary_end(client, status)
                 if rollout.failed:
                     outcomes[status["id"]].update_failure(client, status)
                     hint = _hint(status)

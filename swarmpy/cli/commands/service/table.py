@@ -23,10 +23,17 @@ LOGS_FLAGS = (
     Flag("timestamps", BOOL, "Show timestamps", short="t"),
 )
 
+
+def _control(name: str, summary: str, *flags: Flag) -> Command:
+    handler = "swarmpy.cli.commands.service.canary:control_service"
+    return Command(name, summary, handler, args="SERVICE", count=(1, 1), flags=flags, completes="service")
+
+
 GROUP = CommandGroup(
     "service",
     "Manage services",
     (
+        _control("abort", "Remove a service's canary, and keep the stable version", DETACH),
         Command(
             "create",
             "Create a new service",
@@ -61,6 +68,8 @@ GROUP = CommandGroup(
             aliases=("list",),
             flags=(FILTERS, FORMAT, QUIET_IDS),
         ),
+        _control("pause", "Hold a rolling update, or the steps of a canary"),
+        _control("promote", "Roll a service's canary out to all replicas", DETACH, QUIET),
         Command(
             "ps",
             "List the tasks of one or more services",
@@ -92,6 +101,7 @@ GROUP = CommandGroup(
             flags=(DETACH, QUIET),
             completes="service",
         ),
+        _control("resume", "Continue a paused update, or a canary with its next step", DETACH, QUIET),
         Command(
             "run",
             "Run a job now, and wait for its result",

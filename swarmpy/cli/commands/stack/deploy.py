@@ -181,9 +181,10 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
     for service in services:
         name, state = service["Spec"]["Name"], (service.get("UpdateStatus") or {}).get("State", "")
         if state.endswith("paused") and actions.get(name) == "keep":
+            command = "resume" if service["UpdateStatus"].get("PausedByUser") else "update"
             warn(
                 f"Warning: service {name} matches the file, but its update is paused and old tasks may still "
-                f"run: 'swarmpy service update {name}' resumes it"
+                f"run: 'swarmpy service {command} {name}' resumes it"
             )
 
 

@@ -142,6 +142,9 @@ def _warn_of_target(target: Release, releases: list[Release]) -> None:
 def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
     """Wait for an atomic release and, if it fails, for its rollback. Raises CommandError if it fails."""
     release, following = wait(client, name, number, quiet=quiet)
+    if release["state"] == "running":
+        warn(f"Release {number} is not rolled out yet: run 'swarmpy stack promote|abort {name}'")
+        return
     if release["state"] != "failed" or following is None or not following["restores"]:
         _check(name, release)
         echo(f"Release {number} succeeded")
@@ -164,7 +167,7 @@ def _check(name: str, release: Release) -> None:
 
 
 def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Release, Release | None]:
-    """Show a release's progress until it ends. Return it, and the next release if there is one."""
+    """Show a release's progress until it ends or needs a promotion. Return it, and the next one if any."""
     writer: ProgressWriter | None = QuietProgressWriter() if quiet else None
     try:
         while True:
@@ -178,6 +181,8 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
             writer = writer or ProgressWriter(sys.stdout, plain=plain)
             for service, text in lines.items():
                 writer.update_line(service, text)
+            if release.get("awaits_promotion"):
+                return release, None
             time.sleep(POLL_INTERVAL)
     except KeyboardInterrupt:
         echo("Operation continuing in background.")

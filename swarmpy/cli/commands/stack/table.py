@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
+from swarmpy.cli.commands.service.flags import DETACH, QUIET
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, STRING, STRINGS, UINT, choice
@@ -49,10 +50,17 @@ _DEPLOY_FLAGS = (
 _SKIP_INTERPOLATION = Flag("skip-interpolation", BOOL, "Merge the files without substituting variables")
 _DETACH = Flag("detach", BOOL, "Do not wait until the stack's tasks have stopped", short="d")
 
+
+def _control(name: str, summary: str, *flags: Flag) -> Command:
+    handler = "swarmpy.cli.commands.stack.canary:control_stack"
+    return Command(name, summary, handler, args="STACK", count=(1, 1), flags=flags, completes="stack")
+
+
 GROUP = CommandGroup(
     "stack",
     "Manage stacks from Compose files",
     (
+        _control("abort", "Remove the canaries of a stack, and keep the stable versions", DETACH),
         Command(
             "config",
             "Print the Compose files merged and interpolated",
@@ -98,6 +106,7 @@ GROUP = CommandGroup(
         Command(
             "ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)
         ),
+        _control("promote", "Roll the canaries of a stack out to all replicas", DETACH, QUIET),
         Command(
             "ps",
             "List the tasks of a stack",

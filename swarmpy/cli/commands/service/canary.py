@@ -1,0 +1,44 @@
+"""`swarmpy service promote | abort | pause | resume`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from swarmpy.cli.commands.service.outcome import read_status
+from swarmpy.cli.commands.service.rollout import wait_for_services
+from swarmpy.cli.format.output import echo
+from swarmpy.cli.format.progress import POLL_INTERVAL
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client, path_segment
+
+
+def control_service(parsed: ParsedArgs) -> int:
+    """Apply the action that the command is named after to a service, and wait for its effect."""
+    client, action = Client(parsed.host), parsed.path.rpartition(" ")[2]
+    ids = request(client, f"services/{path_segment(parsed.args[0])}", action)
+    if action != "pause" and not parsed.get_bool("detach"):
+        wait(client, action, ids, parsed)
+    return 0
+
+
+def request(client: Client, subject: str, action: str) -> list[str]:
+    """Print the names of the services that the action applied to, and return their IDs."""
+    try:
+        services: list[dict[str, Any]] = client.call("POST", f"/swarmpy/v1/{subject}/{action}")["services"]
+    except ApiError as error:
+        if error.text != "page not found":
+            raise
+        raise CommandError(f"the daemon is too old to {action} an update: upgrade it to 0.3.0") from None
+    for service in services:
+        echo(service["name"])
+    return [service["id"] for service in services]
+
+
+def wait(client: Client, action: str, ids: list[str], parsed: ParsedArgs) -> None:
+    """Wait until the services have converged, or the tasks of their aborted canaries have stopped."""
+    if action != "abort":
+        wait_for_services(client, ids, quiet=parsed.get_bool("quiet"))
+        return
+    while any((read_status(client, key).get("canary") or {}).get("stopping") for key in ids):
+        time.sleep(POLL_INTERVAL)

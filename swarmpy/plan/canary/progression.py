@@ -1,0 +1,63 @@
+"""The leader's decision about a canary's step: abort, go on to the next one, or wait."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from swarmpy.model.commands import DecideCanary
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Canary, Service, VersionFigures
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.traffic import Counts, Versions
+from swarmpy.plan.canary import judge, status
+from swarmpy.state.snapshot import ClusterState
+
+MIN_REPORT_INTERVAL, MAX_REPORT_INTERVAL = 4 * SECOND, 60 * SECOND
+"""Figures are recorded after a tenth of the step's age, within these bounds."""
+
+
+def decide(
+    now: int, state: ClusterState, service: Service, canary: Canary, window: Versions
+) -> DecideCanary | None:
+    """Return the command to submit, if any. `window` has the requests that this leader saw in the step."""
+    step, age = status.current_step(canary), now - canary.step_started_at
+    verdict = judge.judge(window) if service.view.routes else None
+    figures = _figures(window.stable), _figures(window.canary)
+    command = partial(
+        DecideCanary, service=service.id, spec_version=canary.spec_version, step=canary.step,
+        step_started_at=canary.step_started_at, stable=figures[0], candidate=figures[1],
+    )  # fmt: skip
+    if verdict is not None and verdict.outcome == judge.FAIL:
+        return command(action="abort", reason=verdict.reason)
+    if not canary.step_started_at:
+        return None
+    is_judged = verdict is not None and step.percent > 0
+    reason = verdict.reason if verdict is not None and is_judged else ""
+    if canary.state == "running" and 0 < step.duration <= age:
+        if not _has_served(now, state, service, canary):
+            reason = "its tasks are not all running"
+        elif verdict is None or not is_judged or verdict.outcome == judge.PASS:
+            return command(
+                action="advance", reason=f"step {step.percent}% passed: {reason or 'no task failed'}"
+            )
+    interval = min(max(age // 10, MIN_REPORT_INTERVAL), MAX_REPORT_INTERVAL)
+    changed = (*figures, reason) != (canary.stable, canary.candidate, canary.reason)
+    return (
+        command(action="report", reason=reason) if changed and now - service.updated_at >= interval else None
+    )
+
+
+def _has_served(now: int, state: ClusterState, service: Service, canary: Canary) -> bool:
+    """Return whether all tasks run. One that replaced a lost task must outlast the monitor period first."""
+    settled = min(service.requested.view.update.monitor, status.current_step(canary).duration)
+    running = sum(
+        canary.includes(task) and task.status.state is TaskState.RUNNING and now - task.state_since >= settled
+        for task in status.live_tasks(state, service)
+    )
+    return 0 < status.wanted_tasks(service, canary) <= running
+
+
+def _figures(counts: Counts) -> VersionFigures:
+    return VersionFigures(
+        requests=counts.requests, errors=counts.errors, latency_ms=float(counts.percentile(0.95) or 0)
+    )
