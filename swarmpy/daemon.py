@@ -48,6 +48,7 @@ from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
+from swarmpy.adapters.restic import make_restic
 from swarmpy.adapters.routes.host import HAProxyHost
 from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
@@ -78,6 +79,7 @@ from swarmpy.ports import (
     TransportError,
 )
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.restic import Restic
 
 logger = logging.getLogger("swarmpy")
 
@@ -150,6 +152,11 @@ class SystemDependencies:
             path_prober=KernelPathProber(),
             proxy=HAProxyHost(),
         )
+
+    @property
+    def restic(self) -> Restic:
+        """The restic program, with its cache in the state directory."""
+        return make_restic(self._state_dir / "restic")
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""

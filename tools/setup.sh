@@ -36,6 +36,7 @@ missing_packages() {
     if grep -qw amx_tile /proc/cpuinfo; then has cc || printf '%s\n' gcc libc6-dev; fi
     static_busybox || echo busybox-static
     has rsync || echo rsync
+    has restic || echo restic
     has haproxy || echo haproxy
     has_library libnftables.so.1 || echo libnftables1
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then
@@ -285,6 +286,14 @@ install_traefik() {
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
 }
 
+# Debian packages no S3 server. Snapshots are tested with its restic and with a recent one.
+install_s3() {
+    if [ -x .venv/restic/bin/weed ] || ! has micromamba; then return 0; fi
+    say "installing SeaweedFS and restic from conda-forge"
+    micromamba create --quiet --yes --prefix "$PWD/.venv/restic" --channel conda-forge 'seaweedfs>=4.18,<5' 'restic>=0.18' \
+        >/dev/null || warn "SeaweedFS could not be installed: the tests with S3 will be skipped"
+}
+
 # Unpacked into a cache, beside the machine's own Engine.
 fetch_debian13_engine() {
     .venv/bin/python -m tests.engines --fetch || warn "the tests on Debian 13's Engine will be skipped"
@@ -306,6 +315,7 @@ esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
 if [ "${1:-}" = test ]; then install_traefik; fi
+if [ "${1:-}" = test ]; then install_s3; fi
 if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
 if [ "${1:-}" = test ]; then fetch_stock_kernel; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without

@@ -23,6 +23,7 @@ from swarmpy.model.objects import (
     ReleaseSpec,
     Secret,
     Service,
+    Snapshot,
     StackGrants,
     StandaloneContainer,
     Task,
@@ -213,6 +214,7 @@ RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     redacted=("auth",),
     plural="release_specs",
 )
+SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 
 REGISTRY: dict[str, Kind[Any]] = {
     kind.name: kind
@@ -221,6 +223,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         *(CERTIFICATE, RELEASE, RELEASE_SPEC),
         USER,
         GRANTS,
+        SNAPSHOT,
     )
 }
 """By name, in the order in which snapshots store them."""

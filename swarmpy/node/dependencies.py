@@ -28,6 +28,7 @@ from swarmpy.ports.acme import Acme
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
 
 
@@ -81,6 +82,10 @@ class NodeDependencies(Protocol):
     @property
     def acme(self) -> Acme:
         """The client with which the leader orders certificates for routes."""
+
+    @property
+    def restic(self) -> Restic | None:
+        """Access to repositories of snapshots. Read it only when it is needed, because that imports it."""
 
     @property
     def sockets(self) -> Sockets:

@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     ReleaseSpec,
     Secret,
     Service,
+    Snapshot,
     StackGrants,
     StandaloneContainer,
     Task,
@@ -70,6 +71,7 @@ class ClusterState:
     grants: Table[StackGrants] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
+    snapshots: Table[Snapshot] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

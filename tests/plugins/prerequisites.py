@@ -19,7 +19,7 @@ import pytest
 
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
-from tests import engines, postgres
+from tests import engines, postgres, restic_servers
 from tests.qemu import stock_kernel
 from tests.uml import machine as uml
 
@@ -100,6 +100,12 @@ def _traefik() -> str:
     )
 
 
+def _s3() -> str:
+    if (restic_servers.TOOLS / "weed").exists():
+        return ""
+    return "needs SeaweedFS and a recent restic (`make test` installs them if micromamba is there)"
+
+
 def _debian13() -> str:
     if engines.is_unpacked(engines.DEBIAN_13):
         return ""
@@ -121,6 +127,8 @@ CHECKS: dict[str, Callable[[], str]] = {
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
     "browser": lambda: missing_programs(chromium="chromium"),
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
+    "restic": lambda: missing_programs(restic="restic"),
+    "s3": _s3,
     "ssh": lambda: _root() or missing_programs(ssh="openssh-client", sshd="openssh-server"),
 }
 """By marker: returns what is missing, or "" if such tests can run."""

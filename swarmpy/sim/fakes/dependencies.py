@@ -149,7 +149,7 @@ class SimDependencies:
         self.images = None
         self.acme = machine.sim.acme
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = self.devices = self.bind_sources = None
+        self.task_access = self.devices = self.bind_sources = self.restic = None
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

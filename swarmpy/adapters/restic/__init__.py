@@ -1,0 +1,16 @@
+"""The `Restic` port, on the restic program. The rest of the package is imported on first use."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from swarmpy.ports.restic import Restic
+
+
+def make_restic(cache: Path) -> Restic:
+    """Create the adapter. restic keeps encrypted copies of the repositories' indexes in `cache`."""
+    from swarmpy.adapters.restic.commands import ResticCommands
+
+    return ResticCommands(cache)

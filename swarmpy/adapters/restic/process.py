@@ -1,0 +1,198 @@
+"""A restic process: its credentials, its priority, its end, and its error message.
+
+Credentials are files in the daemon's memory, which restic and ssh open through /proc. Only S3 keys are in the
+environment, because restic reads them nowhere else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import signal
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from swarmpy.adapters.linux.background import launcher
+from swarmpy.model.objects import Repository
+from swarmpy.model.restic import REQUIREMENT, sftp_server
+from swarmpy.ports import MAX_CHUNK_BYTES
+from swarmpy.ports.restic import ResticError
+
+PATH = "/usr/local/bin:/usr/bin:/bin"
+STOP_TIMEOUT = 5.0
+"""Seconds that an interrupted restic has to remove its lock."""
+_SSH_OPTIONS = (
+    "BatchMode=yes", "IdentitiesOnly=yes", "IdentityAgent=none", "StrictHostKeyChecking=yes",
+    "GlobalKnownHostsFile=/dev/null", "UpdateHostKeys=no", "CheckHostIP=no", "ConnectTimeout=15",
+    "ServerAliveInterval=15", "ServerAliveCountMax=4", "LogLevel=ERROR",
+)  # fmt: skip
+_MAX_ERROR_LINES, _MAX_MESSAGE_LENGTH = 200, 600
+_NOISE = re.compile(
+    r"^(Is there a repository at|the `unlock` command|Warning: (at least one|failed to read all)|\s"
+    r"|github\.com/|main\.|runtime\.|subprocess ssh: @|$)"
+)
+_VANISHED = re.compile(r"no such file or directory|^Warning: (at least one|failed to read all)")
+_MISSING = re.compile(
+    r"repository does not exist|unable to open config file.*(no such file|does not exist)", re.IGNORECASE
+)
+_HINTS = {
+    "wrong password": "check --password-file",
+    "Host key verification failed": "check --known-hosts",
+    r"Permission denied \(|Load key": "check the user and --ssh-key, which must have no passphrase",
+    "Access Denied|signature we calculated|[Aa]ccess [Kk]ey": "check the keys in --env-file",
+    "x509:": "give the server's CA with --cacert",
+    "unknown flag": f"install {REQUIREMENT}",
+    "unsupported repository version": "upgrade restic to the version that created the repository",
+}
+"""Advice for errors, by pattern."""
+
+
+class LockedError(ResticError):
+    """Another process has locked the repository."""
+
+
+class Process:
+    """A running restic, whose error output is collected."""
+
+    def __init__(self, process: asyncio.subprocess.Process, repository: Repository) -> None:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._process, self._repository = process, repository
+        self.stdin, self.stdout = process.stdin, process.stdout
+        self._errors: list[str] = []
+        self._only_vanished = True
+        self._collector = asyncio.create_task(self._collect_errors())
+
+    async def _collect_errors(self) -> None:
+        assert self._process.stderr is not None
+        while line := await read_line(self._process.stderr):
+            text = _error_text(line.decode(errors="replace").rstrip())
+            self._only_vanished &= not text or bool(_VANISHED.search(text))
+            self._errors = [*self._errors[-_MAX_ERROR_LINES:], text]
+
+    async def finish(self, *, live: bool = False) -> None:
+        """Wait for the exit, and raise ResticError if it failed. With `live`, files may have vanished."""
+        status = await self._process.wait()
+        await asyncio.wait([self._collector])
+        if status and not (live and status == 3 and self._only_vanished):
+            raise self.error(f"restic ended with status {status}")
+
+    def error(self, default: str) -> ResticError:
+        """Return the error that the output so far describes."""
+        location, text = self._repository.location, "\n".join(self._errors)
+        if "repository is already locked" in text:
+            holder = re.search(r"by PID \d+ on \S+", text)
+            return LockedError(
+                f"the repository is locked {holder[0] if holder else 'by another process'}: try again later; "
+                "the lock of a process that died is cleared after 30 minutes"
+            )
+        if _MISSING.search(text):
+            advice = "check that its storage is mounted" if location.startswith("/") else "check the location"
+            return ResticError(f"there is no repository at {location}: {advice}", missing=True)
+        lines = (line.removeprefix("Fatal: ") for line in self._errors if not _NOISE.match(line))
+        message = "; ".join(list(dict.fromkeys(line for line in lines if line != location))[-4:]) or default
+        for secret in self._repository.secrets:
+            message = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", message)
+        hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
+        return ResticError("; ".join([message[:_MAX_MESSAGE_LENGTH], *hints]))
+
+    async def close(self) -> None:
+        """Interrupt restic if it is still running, and wait until it is gone.
+
+        Its input is closed last, because restic would store what it has read as a complete file.
+        """
+        discard = asyncio.create_task(self._discard_output())
+        try:
+            if self._process.returncode is None:
+                with suppress(ProcessLookupError):
+                    self._process.send_signal(signal.SIGINT)
+                await asyncio.wait([discard], timeout=STOP_TIMEOUT)
+        finally:
+            if self._process.returncode is None:  # afterwards, its ID may be another's
+                with suppress(ProcessLookupError):
+                    os.killpg(self._process.pid, signal.SIGKILL)
+            self.stdin.close()
+            discard.cancel()
+            self._collector.cancel()
+        with suppress(TimeoutError):  # a process that waits for a dead NFS server cannot be killed
+            await asyncio.wait_for(self._process.wait(), STOP_TIMEOUT)
+
+    async def _discard_output(self) -> None:
+        while await self.stdout.read(MAX_CHUNK_BYTES):
+            pass
+
+
+async def read_line(reader: asyncio.StreamReader) -> bytes:
+    """Return the next line, or b"" at the end. One that is too long is skipped."""
+    while True:
+        with suppress(ValueError):
+            return await reader.readline()
+
+
+def _error_text(line: str) -> str:
+    """Return the text of an error line. Some are JSON, in a form that depends on restic's version."""
+    try:
+        report = json.loads(line)
+    except ValueError:
+        return line
+    if not isinstance(report, dict):
+        return line
+    error = report.get("error", report)
+    if not isinstance(error, dict):
+        return line
+    reason = os.strerror(code).lower() if isinstance(code := error.get("Err"), int) else error.get("message")
+    return ": ".join(str(part) for part in (report.get("item"), reason or "cannot be read") if part)
+
+
+def _memory_file(files: ExitStack, content: str) -> str:
+    descriptor = os.memfd_create("restic")
+    files.callback(os.close, descriptor)
+    os.fchmod(descriptor, 0o600)  # ssh refuses a key that others can read
+    os.write(descriptor, content.encode())
+    return f"/proc/{os.getpid()}/fd/{descriptor}"
+
+
+def _repository_options(files: ExitStack, repository: Repository) -> list[str]:
+    options = ["--repo", repository.location, "--password-file", _memory_file(files, repository.password)]
+    if repository.ca_bundle:
+        options += ["--cacert", _memory_file(files, repository.ca_bundle)]
+    if server := sftp_server(repository.location):
+        if shutil.which("ssh", path=PATH) is None:
+            raise ResticError("ssh is not installed: install the OpenSSH client on that node")
+        key = _memory_file(files, repository.ssh_key.strip() + "\n")
+        settings = (*_SSH_OPTIONS, f"UserKnownHostsFile={_memory_file(files, repository.known_hosts)}")
+        ssh = f"ssh -F /dev/null -i {key} -o{' -o'.join(settings)} -l {server.user} -p {server.port}"
+        options += ["--option", f"sftp.command={ssh} {server.host} -s sftp"]
+    return options
+
+
+@asynccontextmanager
+async def run(
+    repository: Repository, cache: Path, arguments: Sequence[str], *, directory: str = "/"
+) -> AsyncIterator[Process]:
+    """Run restic on a repository, in `directory`. Raises ResticError."""
+    if shutil.which("restic", path=PATH) is None:
+        raise ResticError(f"restic is not installed: install {REQUIREMENT} on that node")
+    pipe = asyncio.subprocess.PIPE
+    # Temporary files are encrypted packs. /tmp may be in memory.
+    env = {"PATH": PATH, "LC_ALL": "C", "TZ": "UTC", "RESTIC_PROGRESS_FPS": "1", "TMPDIR": str(cache)}
+    with ExitStack() as files:
+        try:
+            await asyncio.to_thread(cache.mkdir, mode=0o700, parents=True, exist_ok=True)
+            prefix = await asyncio.to_thread(launcher)
+            options = ("--cache-dir", str(cache), *_repository_options(files, repository))
+            started = await asyncio.create_subprocess_exec(
+                *prefix, "restic", *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
+                env=repository.env | env, cwd=directory, limit=MAX_CHUNK_BYTES, start_new_session=True,
+            )  # fmt: skip
+        except OSError as error:
+            raise ResticError(f"cannot start restic: {error}") from error
+        process = Process(started, repository)
+        try:
+            yield process
+        finally:
+            await process.close()

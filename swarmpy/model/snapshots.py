@@ -1,0 +1,95 @@
+"""The layout of a cluster's snapshots in a restic repository; see docs/design/snapshots.md.
+
+A snapshot consists of restic snapshots of volumes and of the cluster state, and of a manifest that lists
+them. The manifest is written last. A restic snapshot that no manifest lists may be incomplete.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from swarmpy.model.objects import VolumeUser
+from swarmpy.model.streams.volumes import Mark
+
+TAG = "swarmpy"
+MANIFEST, VOLUME, CLUSTER, PROBE = "manifest", "volume", "cluster", "probe"
+"""The roles of restic snapshots. Each has one as a tag."""
+DATA_DIRECTORY = "_data"
+"""The one entry in the restic snapshot of a volume."""
+MANIFEST_FILE = "manifest.json"
+SHORT_ID_LENGTH = 8
+
+
+def host_of(cluster_id: str) -> str:
+    """Return the host name under which a cluster stores its restic snapshots."""
+    return f"swarmpy-{cluster_id}"
+
+
+def tags_of(role: str, snapshot_id: str) -> tuple[str, ...]:
+    """Return the tags that every restic snapshot has."""
+    return (TAG, role, f"snapshot={snapshot_id}")
+
+
+class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """An entry of a repository's listing. `time` is in ns since the epoch."""
+
+    id: str
+    time: int
+    host: str
+    tags: tuple[str, ...] = ()
+
+    def values(self, key: str) -> list[str]:
+        """Return the values of its tags of the form KEY=VALUE."""
+        return [tag.removeprefix(f"{key}=") for tag in self.tags if tag.startswith(f"{key}=")]
+
+
+class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume in the repository, as it was at `taken_at` (wall-clock ns)."""
+
+    name: str
+    node_id: str
+    node_name: str
+    restic_id: str
+    snapshot_id: str
+    """The snapshot that stored it. Later manifests repeat the entry until there is a newer one."""
+    taken_at: int
+    size: int = 0
+    """The length of its files, in bytes."""
+    method: str = ""
+    """Why it is consistent: `freeze`, `unchanged` (nothing wrote to it meanwhile) or `command`."""
+    labels: dict[str, str] = {}
+    options: dict[str, str] = {}
+    users: tuple[VolumeUser, ...] = ()
+    mark: Mark | None = None
+
+
+class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):
+    """The cluster state and the pushed images in the repository."""
+
+    restic_ids: tuple[str, ...]
+    snapshot_id: str
+    taken_at: int
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest good copy of everything, as of one snapshot. It is stored as JSON."""
+
+    id: str
+    cluster_id: str
+    taken_at: int
+    swarmpy_version: str = ""
+    cluster: SavedCluster | None = None
+    volumes: tuple[SavedVolume, ...] = ()
+    errors: tuple[str, ...] = ()
+    """What this snapshot should have stored and did not. It is complete if there are none."""
+
+    @property
+    def restic_ids(self) -> tuple[str, ...]:
+        """The restic snapshots that it lists."""
+        return (*(self.cluster.restic_ids if self.cluster else ()), *(one.restic_id for one in self.volumes))
+
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """The tags of its own restic snapshot. Retention needs only these, and reads no manifest."""
+        uses = (f"uses={key[:SHORT_ID_LENGTH]}" for key in self.restic_ids)
+        return (*tags_of(MANIFEST, self.id), "partial" if self.errors else "complete", *uses)

@@ -1,0 +1,92 @@
+"""The interface to restic repositories."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from swarmpy.model.objects import Repository
+from swarmpy.model.snapshots import ResticSnapshot
+
+
+class ResticError(Exception):
+    """A restic command failed. The message is user-facing and holds no credentials.
+
+    `missing` means that the storage has no repository at the location.
+    """
+
+    def __init__(self, message: str, *, missing: bool = False) -> None:
+        super().__init__(message)
+        self.missing = missing
+
+
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """A new restic snapshot: its ID or a prefix of that, the length of its files, and the bytes added."""
+
+    id: str
+    size: int
+    added: int
+
+
+class Restic(Protocol):
+    """Runs restic. All methods raise `ResticError`. They clear stale locks, and wait a while for others."""
+
+    async def init(self, repository: Repository) -> None:
+        """Create the repository."""
+
+    async def identify(self, repository: Repository) -> str:
+        """Return the repository's ID."""
+
+    async def snapshots(self, repository: Repository, host: str = "") -> list[ResticSnapshot]:
+        """List swarmpy's restic snapshots, oldest first: those of one cluster's `host`, or of all."""
+
+    async def backup(
+        self,
+        repository: Repository,
+        directory: str,
+        entry: str,
+        *,
+        host: str,
+        tags: Sequence[str],
+        parent: str = "",
+        live: bool = False,
+        progress: Callable[[int], None] | None = None,
+    ) -> Saved:
+        """Store DIRECTORY/ENTRY as /ENTRY. Files that look as in the snapshot `parent` are not read.
+
+        An unreadable file is an error. With `live`, one that vanishes is not. `progress` gets the bytes done.
+        """
+
+    async def backup_stream(
+        self,
+        repository: Repository,
+        name: str,
+        chunks: AsyncIterator[bytes],
+        *,
+        host: str,
+        tags: Sequence[str],
+        time: int = 0,
+    ) -> Saved:
+        """Store `chunks` as the file /NAME, dated `time` (ns) or now. If `chunks` raises, store nothing."""
+
+    def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
+        """Yield a file of a snapshot. An error can follow the last chunk."""
+
+    async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
+        """Write a snapshot's files into the directory `target`."""
+
+    async def expired(
+        self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
+    ) -> list[str]:
+        """Return the IDs of those snapshots with `host` and `tag` that a retention policy does not keep."""
+
+    async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
+        """Remove snapshots, but not their data."""
+
+    async def prune(self, repository: Repository) -> None:
+        """Remove the data that no snapshot uses."""
+
+    async def check(self, repository: Repository) -> None:
+        """Read all of the repository's data, and check it and the structure of all snapshots."""

@@ -1,0 +1,136 @@
+"""The restic adapter, with the distribution's restic and a recent one, on a path, OpenSSH and an S3 server."""
+
+import asyncio
+import os
+import signal
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.adapters.restic import make_restic, process
+from swarmpy.model.snapshots import TAG
+from swarmpy.model.specs import SECOND
+from swarmpy.ports.restic import ResticError
+from swarmpy.streams.snapshot_repository import write_file
+from tests import restic_servers as servers
+
+pytestmark = [pytest.mark.restic, pytest.mark.full]
+OURS = {"host": "ours", "tags": (TAG, "volume")}
+SERVERS = {
+    "path": lambda directory: nullcontext(servers.path_repository(directory)),
+    "sftp": servers.sftp_server,
+    "s3": servers.s3_server,
+}
+KINDS = ["path", pytest.param("sftp", marks=pytest.mark.ssh), pytest.param("s3", marks=pytest.mark.s3)]
+
+
+@pytest.fixture(params=["distribution", pytest.param("recent", marks=pytest.mark.s3)])
+def restic(request, tmp_path, monkeypatch):
+    if request.param == "recent":
+        monkeypatch.setattr(process, "PATH", f"{servers.TOOLS}:{process.PATH}")
+    return make_restic(tmp_path / "cache")
+
+
+@pytest.fixture
+async def repository(restic, tmp_path):
+    await restic.init(created := servers.path_repository(tmp_path))
+    return created
+
+
+def restic_processes(repository):
+    found = []
+    for entry in Path("/proc").glob("[0-9]*"):
+        try:
+            if repository.location in (entry / "cmdline").read_text().split("\0"):
+                found.append(entry)
+        except (OSError, ValueError):
+            continue
+    return found
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_directory_comes_back(kind, restic, tmp_path):
+    (data := tmp_path / "volume" / "_data").mkdir(parents=True, mode=0o700)
+    (data / "file").write_bytes(content := os.urandom(100_000))
+    with SERVERS[kind](tmp_path) as repository:
+        with pytest.raises(ResticError) as error:
+            await restic.snapshots(repository)
+        assert error.value.missing, error.value
+        await restic.init(repository)
+        saved = await restic.backup(repository, str(data.parent), "_data", **OURS)
+        (listed,) = await restic.snapshots(repository, "ours")
+        assert listed.id.startswith(saved.id)
+        assert saved.size == len(content)
+        await restic.restore(repository, saved.id, str(tmp_path / "out"))
+        for wrong, advice in wrong_credentials(kind, repository, tmp_path):
+            with pytest.raises(ResticError, match=advice) as error:
+                await restic.identify(wrong)
+            assert not error.value.missing
+            assert not any(secret in str(error.value) for secret in wrong.secrets)
+    assert (tmp_path / "out/_data/file").read_bytes() == content
+    assert (tmp_path / "out/_data").stat().st_mode & 0o777 == 0o700
+
+
+def wrong_credentials(kind, repository, directory):
+    yield replace(repository, password="other-password"), "--password-file"
+    if kind == "s3":
+        yield replace(repository, env=repository.env | {"AWS_SECRET_ACCESS_KEY": "other-key"}), "--env-file"
+    if kind == "sftp":
+        private, public = servers.make_key(directory / "other")
+        yield replace(repository, ssh_key=private), "--ssh-key"
+        yield (
+            replace(repository, known_hosts=f"{repository.known_hosts.split()[0]} {public}"),
+            "--known-hosts",
+        )
+
+
+async def test_a_stream_that_fails_stores_nothing_and_shows_no_password(restic, repository, tmp_path):
+    async def chunks():
+        yield bytes(4 << 20)
+        yield b"restic is reading by now"
+        (running,) = restic_processes(repository)
+        assert os.getpriority(os.PRIO_PROCESS, int(running.name)) == 19
+        assert (
+            repository.password not in (running / "cmdline").read_text() + (running / "environ").read_text()
+        )
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        await restic.backup_stream(repository, "file", chunks(), **OURS)
+    assert await restic.snapshots(repository) == []
+    assert not list(Path(repository.location, "locks").iterdir())
+
+
+async def test_a_policy_concerns_only_our_snapshots_and_a_stale_lock_is_cleared(restic, repository):
+    async def killed():
+        yield bytes(4 << 20)
+        os.kill(int(restic_processes(repository)[0].name), signal.SIGKILL)
+        await asyncio.Event().wait()
+
+    day = 86_400 * SECOND
+    ids = [
+        await write_file(restic, repository, "f", b"text", host, (TAG, "manifest"), time=number * day)
+        for host, number in (("theirs", 20_000), ("ours", 20_001), ("ours", 20_002))
+    ]
+    with pytest.raises(ResticError):
+        await restic.backup_stream(repository, "file", killed(), **OURS)
+    assert list(Path(repository.location, "locks").iterdir())
+    (expired,) = await restic.expired(repository, {"daily": 1}, host="ours", tag="manifest")
+    assert expired.startswith(ids[1])
+    await restic.forget(repository, [expired])
+    await restic.prune(repository)
+    assert [item.time for item in await restic.snapshots(repository)] == [20_000 * day, 20_002 * day]
+    assert [chunk async for chunk in restic.dump(repository, ids[2], "/f")] == [b"text"]
+
+
+async def test_check_finds_damaged_data(restic, repository):
+    await write_file(restic, repository, "f", os.urandom(100_000), **OURS)
+    await restic.check(repository)
+    pack = max(Path(repository.location).glob("data/*/*"), key=lambda path: path.stat().st_size)
+    pack.chmod(0o600)
+    with pack.open("r+b") as file:
+        file.write(bytes(64))
+    with pytest.raises(ResticError, match="errors"):
+        await restic.check(repository)
