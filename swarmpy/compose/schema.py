@@ -190,6 +190,7 @@ _rollout = record(
         "monitor": duration,
         "max_failure_ratio": ratio,
         "order": choice("stop-first", "start-first"),
+        **canary.MISPLACED,
     }
 )
 _generic_resource = record(
@@ -210,6 +211,7 @@ _deploy = record(
         "replicas": _count,
         "labels": pairs(),
         "endpoint_mode": choice("vip", "dnsrr", fold=True),
+        **canary.MISPLACED,
         "update_config": _rollout,
         "rollback_config": _rollout,
         "resources": record(
