@@ -58,6 +58,8 @@ RULES: dict[tuple[str, str], Rule] = {
         Rule(DEPLOY),
         "POST /services/create", "POST /services/{id}/update", "DELETE /services/{id}",
         "POST ~/services/{id}/restart", "POST ~/services/{id}/run",
+        "POST ~/services/{id}/promote", "POST ~/services/{id}/abort",
+        "POST ~/services/{id}/pause", "POST ~/services/{id}/resume",
         "POST /networks/create", "DELETE /networks/{id}",
         "POST /secrets/create", "POST /secrets/{id}/update", "DELETE /secrets/{id}",
         "POST /configs/create", "POST /configs/{id}/update", "DELETE /configs/{id}",
@@ -65,6 +67,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET /distribution/{name}/json",
     ),
     **_routes(Rule(DEPLOY, checks.stack), "POST ~/stacks/{name}/deploy", "POST ~/stacks/{name}/rollback"),
+    **_routes(Rule(DEPLOY, checks.stack), "POST ~/stacks/{name}/promote", "POST ~/stacks/{name}/abort"),
     **_routes(Rule(DEPLOY, checks.image_name), "POST ~/images/untag"),
     **_routes(
         Rule(DEPLOY, checks.volume),

@@ -52,6 +52,11 @@ def _own_services(state: ClusterState, user: User, command: c.RebalanceServices)
         _check_own(user, "service", state.services.get(key))
 
 
+def _own_updates(state: ClusterState, user: User, command: c.ControlUpdate) -> None:
+    for key in command.services:
+        _check_own(user, "service", state.services.get(key))
+
+
 def _new_service(_state: ClusterState, user: User, command: c.CreateService) -> None:
     spec = service_view(command.spec)
     specs.check_stack(user, spec.labels.get(STACK_LABEL, ""), f"service {spec.name}".strip())
@@ -119,6 +124,8 @@ RULES: dict[type[c.Command], Rule] = {
     c.CreateService: _new_service,
     **dict.fromkeys((c.UpdateService, c.RemoveService, c.RestartService, c.RunJob), own_service),
     c.RebalanceServices: _own_services,
+    c.ControlUpdate: _own_updates,
+    c.DecideCanary: admin_only,
     c.CreateNetwork: _new_network,
     c.RemoveNetwork: _own_network,
     c.CreateFile: _new_file,
