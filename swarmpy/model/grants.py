@@ -42,7 +42,7 @@ def _name_covers(granted: str, needed: str) -> bool:
 def _repository(text: str) -> str:
     if "@" in text or ":" in text.rpartition("/")[2]:
         raise ValueError("name a repository, without a tag or digest")
-    return _name(text).removeprefix("docker.io/").removeprefix("library/")
+    return re.sub(r"^(?:docker\.io/|library/)+", "", _name(text))
 
 
 def _capability(text: str) -> str:

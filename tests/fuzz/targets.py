@@ -74,7 +74,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import acme, codec, compression, messages, platforms
+from swarmpy.model import acme, codec, compression, grants, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -889,6 +889,36 @@ def autoscale_policies(text: str) -> None:
         assert 1 <= policy.min <= policy.max
         assert policy.cpu > 0 or policy.memory > 0
         assert autoscale.MIN_WINDOW <= policy.window <= autoscale.MAX_WINDOW
+
+
+@target(
+    _joined(
+        "port=80",
+        "host=",
+        "bind=/",
+        "subnet=",
+        "image=",
+        "replicas=",
+        "10.0.0.0/8",
+        "a.b",
+        "*",
+        "/",
+        "-",
+        "9",
+        "/udp",
+        "library/",
+        "²",
+    )
+)
+def grant_texts(text: str) -> None:
+    for candidate in (text, text.removeprefix("port=80")):
+        try:
+            grant = grants.parse(candidate)
+        except ValueError:
+            continue
+        assert grants.parse(str(grant)) == grant
+        assert grant.covers(grant)
+        assert not grant.covers(grants.Grant("privileged"))
 
 
 @target(_joined("5%:2m", ",25%", ",", ":", "%", "0", "99", "100", "30s", "1.5h", " ", "-", "\n", "²"))

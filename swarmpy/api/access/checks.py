@@ -11,6 +11,7 @@ from swarmpy.model.errors import NotFound, PermissionDenied
 from swarmpy.model.objects import Task, User
 from swarmpy.plan.access import commands, specs
 from swarmpy.plan.admission.images import checked_name
+from swarmpy.plan.admission.validate import check_image
 from swarmpy.plan.lookup import task_targets
 
 
@@ -32,6 +33,11 @@ async def image_name(context: ApiContext, request: web.Request, user: User) -> N
     """Check the image in ?name=."""
     name = checked_name(request.query.get("name", ""))
     commands.pushing_stack(await context.unfiltered_control().read_state(), user, name)
+
+
+async def image_reference(_context: ApiContext, request: web.Request, _user: User) -> None:
+    """Check that the path names an image. It is passed to the Engine, where ".." would mean another route."""
+    check_image(request.match_info["name"])
 
 
 async def target(context: ApiContext, request: web.Request, user: User) -> None:
