@@ -291,12 +291,7 @@ async def serve(
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGPWR):
         loop.add_signal_handler(signum, signals.put_nowait, signum)
-    if mounts_are_slave():
-        logger.warning(
-            "daemon is running in a private mount namespace: containers will lose their networks when "
-            "it restarts; remove ProtectHome, ProtectKernelModules, PrivateMounts and similar options "
-            "from its unit"
-        )
+    _check_mount_namespace()
     loop.set_exception_handler(handle_loop_exception)
 
     def task_api(access: str) -> asyncio.BaseProtocol:
@@ -305,8 +300,9 @@ async def serve(
     deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices, socket)
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
-        node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images
-    )
+        node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images,
+        restic=lambda: deps.restic,
+    )  # fmt: skip
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         await api.start(str(socket), group=_group_id(group))
@@ -336,6 +332,15 @@ async def serve(
         await node.stop(host_shutdown=tasks_stopped)
         await deps.engine.close()
     return 0
+
+
+def _check_mount_namespace() -> None:
+    if mounts_are_slave():
+        logger.warning(
+            "daemon is running in a private mount namespace: containers will lose their networks when "
+            "it restarts; remove ProtectHome, ProtectKernelModules, PrivateMounts and similar options "
+            "from its unit"
+        )
 
 
 async def _start_metrics(listener: MetricsListener, address: str) -> bool:

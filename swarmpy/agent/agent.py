@@ -64,6 +64,7 @@ from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
+from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams import image_transfer
 
@@ -212,6 +213,7 @@ class Agent:
         images: ImagePorts | None = None,
         devices: HostDevices | None = None,
         bind_sources: BindSources | None = None,
+        restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
@@ -240,12 +242,11 @@ class Agent:
             facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
             devices=self._devices, volumes=volumes,
         )  # fmt: skip
-        self._volumes = VolumeStreams(volumes, engine)
+        self._volumes = VolumeStreams(volumes, engine, restic)
         handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
-        self._streams = StreamServer(transport, handlers)
-        self._certificates = CertificateCache()
+        self._streams, self._certificates = StreamServer(transport, handlers), CertificateCache()
         self._logs = LogSender(transport, engine, self._worker)
 
     @property

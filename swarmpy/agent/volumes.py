@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
+from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import (
     Body,
@@ -23,6 +25,7 @@ from swarmpy.ports import (
     VolumeError,
     Volumes,
 )
+from swarmpy.ports.restic import Restic, ResticError
 
 logger = logging.getLogger(__name__)
 
@@ -32,13 +35,17 @@ CLEANUP_RETRY_INTERVAL = 5.0
 """Seconds between attempts to remove abandoned staging space. At boot, the Engine starts later."""
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between the byte counts of a pass."""
+SIZE_INTERVAL = 2.0
+"""Minimum seconds between the measurements of a restore, which take at most a tenth of its time."""
 
 
 class VolumeStreams:
     """Serves the volume streams of one node."""
 
-    def __init__(self, volumes: Volumes, engine: Engine) -> None:
-        self._volumes, self._engine = volumes, engine
+    def __init__(
+        self, volumes: Volumes, engine: Engine, restic: Callable[[], Restic | None] = lambda: None
+    ) -> None:
+        self._volumes, self._engine, self._restic = volumes, engine, restic
 
     def handlers(self) -> dict[str, StreamHandler]:
         """Return the handlers by stream kind."""
@@ -50,6 +57,7 @@ class VolumeStreams:
             vs.IMPORT: self._import,
             vs.SEND: self._send,
             vs.RECEIVE: self._receive,
+            vs.RESTORE: self._restore,
         }
         return {kind: _with_cluster_errors(handler) for kind, handler in kinds.items()}
 
@@ -145,6 +153,23 @@ class VolumeStreams:
                 first = False
             await self._commit(channel, staged, params)
 
+    async def _restore(self, channel: Channel, body: Body) -> None:
+        params = msgspec.convert(body, vs.RestoreParams)
+        if (restic := self._restic()) is None:
+            raise Unimplemented("this node cannot read snapshots")
+        await self._check_target(params.target, idle=False)
+        async with self._volumes.stage(params.target.size) as staged:
+            await channel.send({"ready": True})
+            read = partial(restic.restore, params.repository, params.snapshot)
+            filling = asyncio.create_task(staged.fill(read, DATA_DIRECTORY), name="volume-restore")
+            try:
+                await _report_size(channel, staged, until=filling)
+            finally:
+                filling.cancel()
+                await asyncio.wait([filling])  # restic must be gone before its directory is removed
+            filling.result()
+            await self._commit(channel, staged, params.target)
+
     async def _commit(self, channel: Channel, staged: StagedVolume, params: vs.ImportParams) -> None:
         """Report the staged files, and make them the volume's content if the manager says so."""
         await channel.send({"staged": True})
@@ -185,6 +210,17 @@ class _ChannelLink:
             self._channel.try_send({"bytes": size})
 
 
+async def _report_size(channel: Channel, staged: StagedVolume, until: asyncio.Task[None]) -> None:
+    """Send the staged bytes until the task ends. Sending fails once the manager has given up."""
+    loop, interval, size = asyncio.get_running_loop(), SIZE_INTERVAL, 0
+    while not (await asyncio.wait([until], timeout=interval))[0]:
+        started = loop.time()
+        with suppress(VolumeError):
+            size = await staged.size()
+        interval = max(SIZE_INTERVAL, 10 * (loop.time() - started))
+        await channel.send({"bytes": size})
+
+
 async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
     """Yield the passes that the manager asks for, up to the last, and confirm each when it has run."""
     await channel.send({"ready": True})
@@ -210,7 +246,7 @@ def _with_cluster_errors(handler: StreamHandler) -> StreamHandler:
             await handler(channel, params)
         except EngineUnavailableError as error:
             raise Unavailable(str(error)) from None
-        except (EngineError, VolumeError) as error:
+        except (EngineError, ResticError, VolumeError) as error:
             raise FailedPrecondition(str(error)) from None
 
     return serve

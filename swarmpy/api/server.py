@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import socket
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -54,6 +55,7 @@ from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.restic import Restic
 
 log = logging.getLogger("swarmpy.api")
 
@@ -93,11 +95,12 @@ class ApiServer:
         clock: Clock,
         state_dir: Path | None = None,
         images: ImagePorts | None = None,
+        restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
         self._context = ApiContext(
-            local, self._engine, clock, entropy, self._events.watch, state_dir, images=images
+            local, self._engine, clock, entropy, self._events.watch, state_dir, images=images, restic=restic
         )
         self.metrics = MetricsApi(local)
         self._http: web.Server | None = None

@@ -27,6 +27,7 @@ from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.volumes.mover import VolumeMover
+from swarmpy.manager.volumes.restorer import VolumeRestorer
 from swarmpy.manager.volumes.surveyor import VolumeSurveyor
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m
@@ -299,6 +300,7 @@ class Manager:
                 volumes = self._store, self._streams.open, self._writer.submit
                 group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
+                group.create_task(VolumeRestorer(*volumes, self._writer.now).run(), name="volume-restorer")
                 releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
                 group.create_task(releases.run(), name="releases")
                 group.create_task(self._drive_canaries(), name="canaries")

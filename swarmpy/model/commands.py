@@ -29,6 +29,7 @@ from swarmpy.model.objects import (
     UserRole,
     VersionFigures,
     VolumeMove,
+    VolumeRestore,
 )
 from swarmpy.model.streams.volumes import LocalVolume
 
@@ -412,6 +413,37 @@ class ReportMove(Command, frozen=True, kw_only=True, tag="report-move"):
     move: VolumeMove
 
 
+class RestoreVolumes(Command, frozen=True, kw_only=True, tag="restore-volumes"):
+    """Have the leader restore volumes of the node `node_id`, by name. They go to the node `target`, or else
+    stay on their node if that is up, or else go to a node that suits their tasks.
+    """
+
+    node_id: str
+    restores: dict[str, VolumeRestore]
+    target: str = ""
+
+
+class CancelRestore(Command, frozen=True, kw_only=True, tag="cancel-restore"):
+    """Cancel the restores of the volume `name`, or only that of the copy from `node`, an ID or a hostname."""
+
+    name: str
+    node: str = ""
+
+
+class AdvanceRestores(Command, frozen=True, kw_only=True, tag="advance-restores"):
+    """Choose nodes for the restores that have none, and retry or drop those that failed."""
+
+
+class ReportRestore(Command, frozen=True, kw_only=True, tag="report-restore"):
+    """Record the progress or the failure of the restore of the volume with the ID `volume`. With `holder`,
+    which must hold the target, it is complete. Refused if it has been cancelled or has another target.
+    """
+
+    volume: str
+    restore: VolumeRestore
+    holder: str = ""
+
+
 class ReportSurvey(Command, frozen=True, kw_only=True, tag="report-survey"):
     """Record which nodes have the volumes `names`, asked on behalf of `tasks` at the state's `version`.
 
@@ -570,7 +602,11 @@ ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
 
-VolumeCommand = HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume | ReportSurvey | MoveCommand
+RestoreCommand = RestoreVolumes | CancelRestore | AdvanceRestores | ReportRestore
+
+VolumeCommand = (
+    HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume | ReportSurvey | MoveCommand | RestoreCommand
+)
 
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer
 

@@ -177,6 +177,7 @@ VOLUME: Kind[Volume] = Kind(
         "user": lambda item: tuple(user.name for user in (*item.users, *item.left_by)),
         "held": lambda item: ("",) if item.hold else (),
         "moving": lambda item: ("",) if item.move else (),
+        "restoring": lambda item: ("",) if item.restore else (),
     },
     redacted=("options",),  # those of a CIFS share include its password
 )

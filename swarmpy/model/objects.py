@@ -840,6 +840,39 @@ class VolumeMove(StrictStruct, frozen=True, kw_only=True):
     """The targets of the latest attempts that failed, oldest first."""
 
 
+RestorePhase = Literal["queued", "copying", "committing", "failed"]
+
+
+class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
+    """A restore from a snapshot that the leader carries out. It is part of the copy whose place it takes."""
+
+    id: str
+    snapshot: str
+    """restic's ID of the snapshot."""
+    taken_at: int
+    labels: dict[str, str] = {}
+    """The labels of the restored volume."""
+    target: str = ""
+    """A node ID, or "" until a node can take the volume."""
+    name: str = ""
+    """The volume's name on the target. A template may make it depend on the node."""
+    requested: bool = False
+    """Whether a user asked for it. Otherwise it is part of a cluster's restore, and never gives up."""
+    overwrite: bool = False
+    phase: RestorePhase = "queued"
+    since: int = 0
+    """When the phase began (cluster time, ns)."""
+    written: bool = False
+    """Whether an attempt may have put the data in place on the target, so that the next may replace it."""
+    copied: int = 0
+    total: int = 0
+    error: str = ""
+    error_code: str = ""
+    """The last failure or why there is no target, and the name of its class in model/errors.py."""
+    failed_on: tuple[str, ...] = ()
+    """The targets of the latest attempts that failed, oldest first."""
+
+
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """What the cluster knows about a named volume on one node. The Engine knows whether it still exists."""
 
@@ -860,7 +893,7 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether it was imported or moved here and no task has used it yet."""
     hold: VolumeHold | None = None
     provisional: bool = False
-    """Whether the object exists only for its hold, and is deleted with it."""
+    """Whether the object exists only for its hold or its restore, and is deleted with them."""
     resumed: bool = False
     """Whether it was an old copy when a slot left its current data elsewhere and started on it."""
     move: VolumeMove | None = None
@@ -872,6 +905,9 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether it was created for a read-only mount, and no task has mounted it read-write since."""
     restored_from: int = 0
     """After a restore, the cluster time (ns) up to which this is right; 0 once its node confirms it."""
+    restore: VolumeRestore | None = None
+    restored_by: str = ""
+    """The ID of the last `VolumeRestore` that filled it."""
 
 
 class Blob(StrictStruct, frozen=True, gc=False):

@@ -117,6 +117,7 @@ class ClusterMember:
             images=deps.images,
             devices=deps.devices,
             bind_sources=deps.bind_sources,
+            restic=lambda: deps.restic,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,

@@ -63,6 +63,7 @@ BIND_SOURCES = Feature("checks of bind sources", 2)
 NODE_SETS = Feature("constraints that list several node IDs", 2)
 AUTO_AFFINITY = Feature("volumes with the affinity auto", 2)
 VOLUME_MOVES = Feature("volume moves by the leader", 2)
+VOLUME_RESTORES = Feature("restores from snapshots", 2)
 PULL_TASKS = Feature("pulls before a stop-first update", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
 ROUTES = Feature("routes", 2)
@@ -115,6 +116,8 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.AutoscaleService: AUTOSCALE,
     commands.ControlUpdate: CANARIES,
     commands.RunJob: JOBS,
+    commands.RestoreVolumes: VOLUME_RESTORES,
+    commands.CancelRestore: VOLUME_RESTORES,
     commands.StartRelease: RELEASES,
     commands.RestartService: RESTARTS,
     commands.RebalanceServices: REBALANCE,

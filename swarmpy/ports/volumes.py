@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -40,6 +40,14 @@ class StagedVolume(Protocol):
 
         Data that the volume `basis` has too is not transferred. That volume is only read.
         """
+
+    async def fill(self, write: Callable[[str], Awaitable[None]], entry: str) -> None:
+        """Have `write` create the directory `entry` in the one whose path it gets, and return once its files
+        are on disk. The volume gets that directory's owner and mode.
+        """
+
+    async def size(self) -> int:
+        """Return the bytes that have been staged so far."""
 
     async def commit(self, target: ImportParams) -> None:
         """Make the files the content of the `target` volume, atomically and durably.

@@ -207,6 +207,10 @@ class ClusterState:
         """Return the volumes with a move, including a failed one, sorted by ID."""
         return self._volumes("moving", "")
 
+    def restoring_volumes(self) -> list[Volume]:
+        """Return the volumes with a restore, including a failed one, sorted by ID."""
+        return self._volumes("restoring", "")
+
     def removed_nodes_with_volumes(self) -> list[str]:
         """Return the sorted IDs of removed nodes that still have volumes on record."""
         return sorted(key for key in self.indexes["volume", "node"] if key not in self.nodes)

@@ -82,7 +82,7 @@ async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None
     """Implements `ReadBlob` on a stream."""
     await stream.send({"blob": blob.digest})
     try:
-        async with aclosing(_verified(blob, _chunks(stream))) as chunks:
+        async with aclosing(verified(blob, _chunks(stream))) as chunks:
             async for data in chunks:
                 yield data
     except CorruptBlobError:
@@ -94,7 +94,7 @@ async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None
 async def read_blob(store: BlobStore, blob: Blob) -> AsyncGenerator[bytes, None]:
     """Implements `ReadBlob` on the local store."""
     try:
-        async with aclosing(_verified(blob, store.read(blob.digest))) as chunks:
+        async with aclosing(verified(blob, store.read(blob.digest))) as chunks:
             async for data in chunks:
                 yield data
     except CorruptBlobError:
@@ -135,7 +135,8 @@ async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
         yield data
 
 
-async def _verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    """Yield `chunks`, and raise CorruptBlobError at their end if they are not the blob."""
     checksum, size = hashlib.sha256(), 0
     async with aclosing(chunks):
         async for data in chunks:

@@ -196,8 +196,10 @@ class ResticCommands:
             await restic.finish()
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
-        """Write a snapshot's files into `target`."""
-        await self._locking(repository, "restore", "--quiet", f"--target={target}", "--", snapshot)
+        """Write a snapshot's files into `target`. It takes no lock, so it needs no write access."""
+        await self._output(
+            repository, "restore", "--no-lock", "--quiet", f"--target={target}", "--", snapshot
+        )
 
     async def expired(
         self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str

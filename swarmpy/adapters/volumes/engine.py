@@ -12,7 +12,7 @@ import logging
 import secrets
 import shutil
 from collections import defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -75,6 +75,16 @@ class _Staging:
 
     async def receive(self, link: CopyLink, kind: Pass, basis: LocalVolume | None = None) -> None:
         await rsync.receive(self._directory, link, kind, Path(basis.mountpoint) if basis else None)
+
+    async def fill(self, write: Callable[[str], Awaitable[None]], entry: str) -> None:
+        await write(str(self._directory))
+        self._directory /= entry
+        if self._directory.is_symlink() or not self._directory.is_dir():
+            raise VolumeError(f"the snapshot has no directory {entry}: choose another snapshot")
+        await files.flush(self._directory)
+
+    async def size(self) -> int:
+        return await files.disk_usage(self._directory)
 
     async def commit(self, target: ImportParams) -> None:
         path = await _create(self._client, target.name, target.labels, target.options)

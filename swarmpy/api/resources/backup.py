@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
-from swarmpy.api import backup_file, render
+from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, Route, shielded
@@ -24,12 +24,12 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.cluster.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import backup_file
 
 T = TypeVar("T")
 
 PASSPHRASE_HEADER = "X-Swarmpy-Passphrase"  # noqa: S105  a header's name
 MIN_PASSPHRASE_LENGTH = 8
-MAX_BACKUP_BYTES = 1 << 30
 ALREADY_MEMBER = (
     "This node is already part of a swarm. Restore on a machine that is not, or run 'swarmpy leave' first. "
     "To only check the backup, use --dry-run."
@@ -77,9 +77,8 @@ class BackupApi:
 
     async def restore(self, request: web.Request) -> web.Response:
         """Open the backup in the body and, unless this is a dry run, become the manager of its cluster."""
-        passphrase, query, local = _passphrase(request), request.query, self._context.local
-        dry_run, force = body.strict_flag(request, "dry_run"), body.strict_flag(request, "force")
-        grace = _grace(query.get("grace_period", ""))
+        passphrase, local = _passphrase(request), self._context.local
+        dry_run, grace = body.strict_flag(request, "dry_run"), grace_period(request, default=DEFAULT_GRACE)
         if not dry_run and local.view().state != "inactive":
             raise HttpError(503, ALREADY_MEMBER)
         data = await _read_backup(request)
@@ -87,26 +86,13 @@ class BackupApi:
             opened = await shielded(self._in_thread(lambda: backup_file.read(data, passphrase)))
         except BackupError as error:
             raise HttpError(400, str(error)) from None
-        source = {"cluster": require_cluster(opened.state).id, "index": opened.state.version}
         if dry_run:
-            await audit(request, "backup verified", **source)
-            return render.json_response({"backup": _summary(opened), "manager": None})
-        restore_request = RestoreRequest(
-            state=opened.state,
-            listen_address=query.get("listen_addr", ""),
-            advertise_address=query.get("advertise_addr", ""),
-            data_path_address=query.get("data_path_addr", ""),
-            availability=query.get("availability") or "active",
-            grace=grace,
-            force=force,
-        )
+            cluster = require_cluster(opened.state).id
+            await audit(request, "backup verified", cluster=cluster, index=opened.state.version)
+            return render.json_response({"backup": summary(opened), "manager": None})
         with plain_errors():
-            node_id, address = await shielded(local.restore(restore_request))
-        await audit(request, "cluster restored", **source)
-        manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
-        if unlock_key := require_cluster(opened.state).active_unlock_key:
-            manager["unlock_key"] = unlock_key
-        return render.json_response({"backup": _summary(opened), "manager": manager})
+            manager = await become_manager(self._context, request, opened.state, grace)
+        return render.json_response({"backup": summary(opened), "manager": manager})
 
     async def reconnect(self, request: web.Request) -> web.Response:
         """Point this node at a manager, and respond once it has a session with the leader."""
@@ -126,6 +112,30 @@ class BackupApi:
             return await asyncio.to_thread(job)
 
 
+async def become_manager(
+    context: ApiContext, request: web.Request, state: ClusterState, grace: int
+) -> render.Json:
+    """Restore `state` with the request's addresses, and describe the new manager. Raises ClusterError."""
+    query, cluster = request.query, require_cluster(state)
+    restore_request = RestoreRequest(
+        state=state,
+        listen_address=query.get("listen_addr", ""),
+        advertise_address=query.get("advertise_addr", ""),
+        data_path_address=query.get("data_path_addr", ""),
+        availability=query.get("availability") or "active",
+        grace=grace,
+        force=body.strict_flag(request, "force"),
+    )
+    node_id, address = await shielded(context.local.restore(restore_request))
+    await audit(request, "cluster restored", cluster=cluster.id, index=state.version)
+    manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
+    if cluster.active_unlock_key:
+        manager["unlock_key"] = cluster.active_unlock_key
+    if cluster.snapshots is not None:
+        manager["snapshots_suspended"] = True
+    return manager
+
+
 def _passphrase(request: web.Request) -> str:
     try:
         passphrase = base64.b64decode(request.headers.get(PASSPHRASE_HEADER, ""), validate=True).decode()
@@ -136,10 +146,10 @@ def _passphrase(request: web.Request) -> str:
     return passphrase
 
 
-def _grace(text: str) -> int:
-    """Parse a grace period in seconds, and return it in ns."""
-    if not text:
-        return DEFAULT_GRACE
+def grace_period(request: web.Request, *, default: int) -> int:
+    """Parse the request's grace period, which is in seconds, and return it in ns."""
+    if not (text := request.query.get("grace_period", "")):
+        return default
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) * SECOND <= MAX_GRACE):
         raise HttpError(
             400, f"invalid grace period {text[:32]!r}: use 0 to {MAX_GRACE // SECOND} seconds (7 days)"
@@ -151,12 +161,14 @@ async def _read_backup(request: web.Request) -> bytearray:
     data = bytearray()
     async for chunk in request.content.iter_any():
         data += chunk
-        if len(data) > MAX_BACKUP_BYTES:
-            raise HttpError(413, f"the file is too large for a backup: over {MAX_BACKUP_BYTES >> 20} MiB")
+        if len(data) > backup_file.MAX_BYTES:
+            raise HttpError(
+                413, f"the file is too large for a backup: over {backup_file.MAX_BYTES >> 20} MiB"
+            )
     return data
 
 
-def _summary(opened: backup_file.Backup) -> render.Json:
+def summary(opened: backup_file.Backup) -> render.Json:
     """Describe a backup by the names of its objects, without their content."""
     state = opened.state
     return {

@@ -25,19 +25,22 @@ logger = logging.getLogger(__name__)
 Submit = Callable[[AnyCommand], Awaitable[Result]]
 
 
-class _LeaderControl:
+class LeaderControl:
     """Implements `volume_lease.Control` for one term: nothing is forwarded to a later leader."""
 
     def __init__(self, store: Store, submit: Submit) -> None:
         self._store, self._submit = store, submit
 
     async def read_state(self) -> ClusterState:
+        """Return the leader's state."""
         return self._store.state
 
     async def submit(self, command: AnyCommand) -> Result:
+        """Commit a command."""
         return await self._submit(command)
 
     async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
+        """Return the state once its version exceeds `since`, or after `timeout` seconds."""
         return await self._store.wait_changed(since, timeout=timeout)
 
 
@@ -52,7 +55,7 @@ class VolumeMover:
     """Runs during one term."""
 
     def __init__(self, store: Store, open_stream: OpenStream, submit: Submit) -> None:
-        self._store, self._open_stream, self._control = store, open_stream, _LeaderControl(store, submit)
+        self._store, self._open_stream, self._control = store, open_stream, LeaderControl(store, submit)
         self._jobs: dict[str, _Job] = {}
         """By move ID."""
         self._changed = asyncio.Event()

@@ -11,8 +11,9 @@
 | `SEND` | `VolumeParams` | < `ready`; for each pass: > `pass`; <> `data`; < `passed` |
 | `RECEIVE` | `ImportParams` | < `ready`; for each pass: > `pass`; <> `data`, < `bytes`; < `passed`; |
 | | | after the last: < `staged`; > `commit`; < `end` |
+| `RESTORE` | `RestoreParams` | < `ready`; < `bytes`, repeatedly; < `staged`; > `commit`; < `end` |
 
-An `IMPORT` or `RECEIVE` that ends before `commit` changes nothing.
+An `IMPORT`, `RECEIVE` or `RESTORE` that ends before `commit` changes nothing.
 
 `SEND` and `RECEIVE` are the ends of an incremental copy. The manager names a `Pass`, and relays `data` both
 ways until each end has sent an empty one. A node that cannot take part, like any on 0.2.0, answers with
@@ -27,10 +28,11 @@ import google_crc32c
 import msgspec
 
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import VolumeUser
+from swarmpy.model.objects import Repository, VolumeUser
 
 LIST, REMOVE, EXPORT, IMPORT = "volume.list", "volume.remove", "volume.export", "volume.import"
 SEND, RECEIVE = "volume.send", "volume.receive"
+RESTORE = "volume.restore"
 
 
 class Pass(StrEnum):
@@ -136,6 +138,14 @@ class ImportParams(msgspec.Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     options: dict[str, str] = {}
     size: int = 0
+
+
+class RestoreParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Fills the volume `target` from the restic snapshot with the ID `snapshot`."""
+
+    repository: Repository
+    snapshot: str
+    target: ImportParams
 
 
 class Checksum(msgspec.Struct):

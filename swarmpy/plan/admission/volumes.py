@@ -5,21 +5,25 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.commands import (
+    AdvanceRestores,
     CancelMove,
+    CancelRestore,
     ForgetVolume,
     HoldVolume,
     MoveVolume,
     RecordVolume,
     ReleaseVolume,
     ReportMove,
+    ReportRestore,
     ReportSurvey,
+    RestoreVolumes,
     Result,
     VolumeCommand,
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.admission import volume_moves
+from swarmpy.plan.admission import volume_moves, volume_restores
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import survey
@@ -47,6 +51,11 @@ def admit(now: int, state: ClusterState, command: VolumeCommand) -> tuple[list[C
             changes = _forget(now, state, command)
         case MoveVolume() | CancelMove() | ReportMove():
             return volume_moves.admit(now, state, command)
+        case ReportRestore() if command.holder:
+            _require_hold(now, state, command.restore.name, command.restore.target, command.holder)
+            return volume_restores.complete(state, command), Result()
+        case RestoreVolumes() | CancelRestore() | AdvanceRestores() | ReportRestore():
+            return volume_restores.admit(now, state, command), Result()
         case ReportSurvey():
             return survey.admit(state, command), Result()
     return changes, Result(id=command.node_id)

@@ -102,8 +102,12 @@ def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
     # A move marks its volumes before its Raft entry, which the backup may have missed.
     at = min([state.at, *(item.move.since - 1 for item in state.moving_volumes() if item.move)])
     for volume in state.volumes:
-        restored = replace(volume, hold=None, move=None, restored_from=volume.restored_from or at)
-        yield Delete("volume", volume.id) if volume.provisional else Put(restored)
+        pending = volume.restore if volume.restore and not volume.restore.requested else None
+        restored = replace(
+            volume, hold=None, move=None, restored_from=volume.restored_from or at,
+            restore=pending and replace(pending, target="", phase="queued", written=False),
+        )  # fmt: skip
+        yield Delete("volume", volume.id) if volume.provisional and not pending else Put(restored)
     for task in state.tasks:
         if (
             volume_mounts(task.template)

@@ -25,7 +25,7 @@ from swarmpy.plan.scheduler.filters import (
     placement_requirements,
 )
 from swarmpy.plan.scheduler.volume_queue import ANY, Dependency
-from swarmpy.plan.volumes import sharing, survey, waits
+from swarmpy.plan.volumes import restores, sharing, survey, waits
 from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes, is_pinned
 from swarmpy.plan.volumes.homes import allows, find_home, home_node_id
 from swarmpy.plan.volumes.mounts import (
@@ -91,6 +91,8 @@ class VolumePlacement:
             for volume in state.held_volumes()
             if volume.hold is not None and mounts_volume(state, task, volume)
         }
+        if (restoring := restores.awaited_volume(state, task)) is not None:
+            return waits.for_restore(restoring)
         is_free = affinity_of(state, service) == NONE
         if task.node_id:
             return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))

@@ -20,9 +20,9 @@ from swarmpy.state.snapshot import ClusterState
 def end_hold(volume: Volume, how: str) -> Change:
     """Return the change that removes the volume's hold."""
     cause = f"the hold on volume {volume.name} {how}"
-    return (
-        Delete("volume", volume.id, cause) if volume.provisional else Put(replace(volume, hold=None), cause)
-    )
+    if volume.provisional and volume.restore is None:
+        return Delete("volume", volume.id, cause)
+    return Put(replace(volume, hold=None), cause)
 
 
 def plan(now: int, state: ClusterState) -> Plan:

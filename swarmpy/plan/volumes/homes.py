@@ -29,8 +29,8 @@ class Home:
 def find_home(state: ClusterState, task: Task, service: Service | None = None) -> Home | None:
     """Return where the data of a replicated task's slot is, or None if it has none on any node.
 
-    Volumes that are spread over nodes, as after an import, count for the node with most, then the newest.
-    `service` is for a spec that is not stored yet.
+    Volumes that are spread over nodes, as after an import, count for the node with most, then the newest. A
+    restored one outranks them, since the others may be lost. `service` is for a spec that is not stored yet.
     """
     service, user = service or state.services.get(task.service_id), user_of(task)
     sources: dict[str, list[Volume]] = {}
@@ -47,10 +47,11 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
     for volume in (item for copies in sources.values() for item in copies):
         by_node.setdefault(volume.node_id, []).append(volume)
 
-    def rank(node_id: str) -> tuple[int, int, int, str]:
+    def rank(node_id: str) -> tuple[bool, int, int, int, str]:
         volumes = by_node[node_id]
         own = sum(user in item.users for item in volumes)
-        return own, len(volumes), max(item.created_at for item in volumes), node_id
+        restored = any(item.restored_by and user in item.users for item in volumes)
+        return restored, own, len(volumes), max(item.created_at for item in volumes), node_id
 
     if not by_node:
         return None

@@ -61,7 +61,7 @@ def check_move(state: ClusterState, name: str, source: str, target: str) -> None
     if source == target:
         raise InvalidArgument(f"volume {name} is already on node {node.hostname}: choose another node")
     names = volumes_moving_with(state, name, source)
-    if obstacle := _obstacle(state, names, source, _node_info(state, node, [])):
+    if obstacle := _obstacle(state, names, source, node_info(state, node, [])):
         raise FailedPrecondition(f"volume {name} cannot move to node {node.hostname}: {obstacle}")
 
 
@@ -126,7 +126,7 @@ def choose_target(
     and before them those with data of their own, which refuse the move. Raises FailedPrecondition if no node
     fits.
     """
-    infos = [_node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
+    infos = [node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
     last_failure = {node_id: number for number, node_id in enumerate(failed_on, 1)}
 
     def rank(info: NodeInfo) -> tuple[int, bool, int]:
@@ -144,7 +144,7 @@ def choose_target(
     )
 
 
-def _node_info(state: ClusterState, node: Node, arriving: list[Task]) -> NodeInfo:
+def node_info(state: ClusterState, node: Node, arriving: list[Task]) -> NodeInfo:
     """Account for the node's tasks and `arriving`. A suspect node counts as ready, so that a leader change
     does not fail a move.
     """
@@ -162,6 +162,8 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
     for name in names:
         if (volume := state.volume_on(name, source)) is not None and not is_local(volume):
             return f"volume {name} keeps no data on node {node_name(state, source)}, so it needs no move"
+        if any(item.restore for item in state.volumes_named(name) if item.node_id in (source, target.id)):
+            return f"volume {name} is being restored from a snapshot; wait for that"
         if volume is not None and volume.restored_from:
             return f"the nodes have not confirmed since the restore that this is the current copy of {name}"
         if volume is not None and "device" in volume.options:
@@ -174,12 +176,19 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return f"the global service {user.name} uses it, and its tasks do not move; export and import it"
         if task_volumes(state, task, source).keys() != task_volumes(state, task, target.id).keys():
             return f"{user.name} mounts volumes with other names there; export and import it"
-        required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
-        verdict = evaluate_node(state, required, info, task.service_id)
-        if not verdict.fits:
-            reasons = ", ".join(map(_with_subject, verdict.reasons))
-            return f"{user.name} could not run there ({reasons}); {verdict.change}"
-        info.add_task(task, required)
+        if reason := misfit(state, task, info):
+            return reason
+    return ""
+
+
+def misfit(state: ClusterState, task: Task, info: NodeInfo) -> str:
+    """Return why the task could not run on the node, or add it to `info` and return ""."""
+    required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    verdict = evaluate_node(state, required, info, task.service_id)
+    if not verdict.fits:
+        reasons = ", ".join(map(_with_subject, verdict.reasons))
+        return f"{user_of(task).name} could not run there ({reasons}); {verdict.change}"
+    info.add_task(task, required)
     return ""
 
 

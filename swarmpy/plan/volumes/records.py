@@ -187,12 +187,12 @@ def _without(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUse
 
 
 def drop_lost(_now: int, state: ClusterState) -> Plan:
-    """Delete the volumes of removed nodes, except those that a slot would wait for."""
+    """Delete the volumes of removed nodes, except those that a slot or a restore would wait for."""
     return Plan(tuple(
         Delete("volume", volume.id, "its node was removed")
         for node_id in state.removed_nodes_with_volumes()
         for volume in state.volumes_on(node_id)
-        if not any(_is_required_by(state, user) for user in volume.users)
+        if volume.restore is None and not any(_is_required_by(state, user) for user in volume.users)
     ))  # fmt: skip
 
 

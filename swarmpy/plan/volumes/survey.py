@@ -235,7 +235,8 @@ class _Copies:
         """
         for node_id, item in list(self.records.items()):
             is_gone = node_id in self._answered and node_id not in self._found
-            if is_gone and not item.users and not tasks_using(self._state, self._name, node_id):
+            is_needed = item.users or item.restore or tasks_using(self._state, self._name, node_id)
+            if is_gone and not is_needed:
                 del self.records[node_id]
             elif node_id in self._answered and (complete or not (is_gone and item.users)):
                 self.records[node_id] = replace(item, restored_from=0)

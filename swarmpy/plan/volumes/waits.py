@@ -53,6 +53,8 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     exists, node = node_id in state.nodes, node_name(state, node_id)
     others = [item for item in state.volumes_named(names[0]) if item.node_id != node_id and not item.users]
     remedies = ["start the node"] if exists else []
+    if state.cluster is not None and state.cluster.snapshots is not None:
+        remedies.append(f"restore the last snapshot with 'swarmpy snapshot restore --from {node} {names[0]}'")
     if others:
         older = node_name(state, max(others, key=lambda item: (item.updated_at, item.id)).node_id)
         remedies.append(f"go back to an older copy with 'swarmpy volume use --node {older} {names[0]}'")
@@ -62,6 +64,18 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     ]
     which = "is down" if exists else "was removed"
     return Wait(f"{located(state, names, node_id)}, which {which}", ", ".join(remedies))
+
+
+def for_restore(volume: Volume) -> Wait:
+    """Return the wait for a volume's restore from a snapshot."""
+    assert volume.restore is not None
+    if not volume.restore.error:
+        return Wait(f"volume {volume.name}, which is being restored from a snapshot")
+    return Wait(
+        f"volume {volume.name}, which could not be restored from its snapshot yet",
+        f"{volume.restore.error}; or give up with "
+        f"'swarmpy snapshot restore --cancel --from {volume.node_name} {volume.name}'",
+    )
 
 
 def for_survey(state: ClusterState, name: str, *, all_nodes: bool) -> Wait:

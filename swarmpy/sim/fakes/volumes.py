@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
@@ -57,6 +57,11 @@ class _Staging:
     owner: SimVolumes
     data: bytes = b""
 
+    @property
+    def path(self) -> str:
+        """The name by which a simulated program finds it in `VolumeStorage.staging`."""
+        return f"/staging/{id(self)}"
+
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         async for chunk in archive:
             self.data += chunk
@@ -76,6 +81,12 @@ class _Staging:
         self.data = b"".join(new)
         if len(self.data) > self.storage.free_bytes:
             raise VolumeError("cannot write the copy: No space left on device")
+
+    async def fill(self, write: Callable[[str], Awaitable[None]], entry: str) -> None:
+        await write(self.path)
+
+    async def size(self) -> int:
+        return len(self.data)
 
     async def commit(self, target: ImportParams) -> None:
         name = target.name

@@ -1,0 +1,173 @@
+"""Carries out the restores in the cluster state; see plan/volumes/restore_planner.py.
+
+The target reads the snapshot into staging space, and the volume is held only to rename that into place. An
+attempt that is interrupted therefore needs no undoing, and a new leader starts it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.manager.store import Store
+from swarmpy.manager.volumes.mover import LeaderControl, Submit
+from swarmpy.model.commands import AdvanceRestores, ReportRestore
+from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
+from swarmpy.model.objects import Node, RestorePhase, Volume
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import volumes as vs
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes import restore_planner
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.restores import restore_of
+from swarmpy.ports import Stream
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.volume_copy import OpenStream, expect
+from swarmpy.streams.volume_lease import Control, Lease
+
+logger = logging.getLogger(__name__)
+
+MIN_INTERVAL = 0.25
+"""Minimum seconds between plans, which bounds their cost while a restore waits for a node."""
+
+
+class _Attempt:
+    """One attempt to restore a volume on its target."""
+
+    def __init__(self, control: Control, open_stream: OpenStream, volume: Volume) -> None:
+        self._control, self._open_stream, self._volume = control, open_stream, volume
+        self.status = restore_of(volume)
+
+    async def run(self) -> None:
+        """Carry the restore out, or record why it failed."""
+        state = await self._control.read_state()
+        fields = self.status.name, node_name(state, self.status.target), self.status.snapshot[:8]
+        try:
+            await self._restore(state)
+        except ClusterError as error:
+            logger.warning(
+                "volume not restored: volume=%s node=%s snapshot=%s error=%s", *fields, error.message
+            )
+            self.status = replace(self.status, error_code=type(error).__name__)
+            with suppress(ClusterError):  # cancelled, or left to the next leader
+                await self._enter("failed", error=error.message)
+        else:
+            logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
+
+    async def _restore(self, state: ClusterState) -> None:
+        status, node = self.status, state.nodes.get(self.status.target)
+        if node is None or not is_reachable(node):
+            raise Unavailable(f"node {node_name(state, status.target)} is down: choose another node")
+        if state.cluster is None or state.cluster.snapshots is None:
+            raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
+        target = vs.ImportParams(
+            name=status.name, overwrite=status.overwrite or status.written, labels=status.labels,
+            options=self._volume.options, size=status.total,
+        )  # fmt: skip
+        params = vs.RestoreParams(
+            repository=state.cluster.snapshots.repository, snapshot=status.snapshot, target=target
+        )
+        try:
+            async with self._open_stream(node, vs.RESTORE, msgspec.to_builtins(params)) as stream:
+                await self._stage(stream)
+                await self._commit(stream, node)
+        except AlreadyExists:
+            advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
+            raise AlreadyExists(
+                f"node {node.hostname} has a volume {status.name} that is not empty: {advice}"
+            ) from None
+        except Unimplemented:
+            raise Unimplemented(f"node {node.hostname} cannot restore snapshots: upgrade it") from None
+
+    async def _stage(self, stream: Stream) -> None:
+        await expect(stream, "ready")
+        await self._enter("copying")
+        while "staged" not in (message := await stream.recv()):
+            if not isinstance(size := message.get("bytes"), int) or not 0 <= size < 1 << 63:
+                raise Unavailable("the node sent an unexpected message: check its version")
+            if size != self.status.copied:
+                await self._enter("copying", copied=size)
+
+    async def _commit(self, stream: Stream, node: Node) -> None:
+        """Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end."""
+        lease = Lease(self._control, self.status.id, (self.status.name,), [node], "a restore")
+        async with lease.held():
+            written = self.status.written
+            await self._enter("committing")
+            try:
+                await lease.confirm()
+                await stream.send({"commit": True})
+                await expect(stream, "end")
+            except (AlreadyExists, FailedPrecondition):  # refused, so what is there is somebody else's
+                self.status = replace(self.status, written=written)
+                raise
+            await self._control.submit(
+                ReportRestore(volume=self._volume.id, restore=self.status, holder=lease.holder)
+            )
+
+    async def _enter(self, phase: RestorePhase, *, copied: int = 0, error: str = "") -> None:
+        written = self.status.written or phase == "committing"
+        status = replace(self.status, phase=phase, copied=copied, error=error, written=written)
+        await self._control.submit(ReportRestore(volume=self._volume.id, restore=status))
+        self.status = status
+
+
+class VolumeRestorer:
+    """Runs during one term, and does nothing while there is no restore. `now` is the cluster time."""
+
+    def __init__(self, store: Store, open_stream: OpenStream, submit: Submit, now: Callable[[], int]) -> None:
+        self._store, self._open_stream, self._now = store, open_stream, now
+        self._control, self._changed = LeaderControl(store, submit), asyncio.Event()
+        self._jobs: dict[str, tuple[_Attempt, asyncio.Task[None]]] = {}
+        """By volume ID."""
+
+    async def run(self) -> None:
+        """Keep the restores planned, start those whose turn has come, and stop those that were cancelled."""
+        unwatch = self._store.watch(self._on_change)
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    self._changed.clear()
+                    wake_at = await self._advance()
+                    self._reconcile(group, self._store.state)
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(wake_at and max(0, wake_at - self._now()) / SECOND):
+                            await self._changed.wait()
+                    await asyncio.sleep(MIN_INTERVAL)
+        finally:
+            unwatch()
+
+    def _on_change(self, old: ClusterState, new: ClusterState) -> None:
+        if old.restoring_volumes() or new.restoring_volumes():
+            self._changed.set()
+
+    async def _advance(self) -> int | None:
+        state = self._store.state
+        if not state.restoring_volumes():
+            return None
+        plan = restore_planner.plan(self._now(), state)
+        if plan.changes:
+            try:
+                await self._control.submit(AdvanceRestores())
+            except ClusterError as error:
+                logger.warning("restores not planned: error=%s", error.message)
+            return self._now()
+        return plan.wake_at
+
+    def _reconcile(self, group: asyncio.TaskGroup, state: ClusterState) -> None:
+        self._jobs = {key: job for key, job in self._jobs.items() if not job[1].done()}
+        for key, (attempt, task) in self._jobs.items():
+            wanted = volume.restore if (volume := state.volumes.get(key)) else None
+            is_wanted = wanted and (wanted.id, wanted.target) == (attempt.status.id, attempt.status.target)
+            if not is_wanted and not task.cancelling() and (wanted or attempt.status.phase != "committing"):
+                task.cancel()
+        for volume in restore_planner.startable(state, set(self._jobs)):
+            attempt = _Attempt(self._control, self._open_stream, volume)
+            task = group.create_task(attempt.run(), name="volume-restore")
+            task.add_done_callback(lambda _: self._changed.set())
+            self._jobs[volume.id] = attempt, task

@@ -1,0 +1,50 @@
+"""Restores of volumes from snapshots, and which tasks wait for one.
+
+A restore is part of the record of the copy whose place it takes, usually one on a lost node.
+"""
+
+from __future__ import annotations
+
+from swarmpy.model.objects import Task, Volume, VolumeRestore
+from swarmpy.plan.volumes.mounts import task_volumes, user_of
+from swarmpy.state.snapshot import ClusterState
+
+
+def restore_of(volume: Volume) -> VolumeRestore:
+    """Return the restore of a volume that has one."""
+    assert volume.restore is not None
+    return volume.restore
+
+
+def is_restoring(volume: Volume) -> bool:
+    """Return whether the volume has a restore that runs, is queued or will be tried again."""
+    return volume.restore is not None and not (volume.restore.requested and volume.restore.phase == "failed")
+
+
+def awaited_volume(state: ClusterState, task: Task) -> Volume | None:
+    """Return a volume whose restore must end before the pending task may start."""
+    user, names = user_of(task), task_volumes(state, task, task.node_id)
+    related = [*state.volumes_of(user), *(item for name in names for item in state.volumes_named(name))]
+    awaited = [item for item in related if is_restoring(item) and _waits_for(state, task, item)]
+    return max(awaited, key=lambda item: bool(restore_of(item).error), default=None)
+
+
+def _waits_for(state: ClusterState, task: Task, volume: Volume) -> bool:
+    restore, user = restore_of(volume), user_of(task)
+    if task.node_id and restore.target:
+        return restore.target == task.node_id and restore.name in task_volumes(state, task, task.node_id)
+    if volume.name not in task_volumes(state, task, volume.node_id):
+        return False
+    if task.node_id:  # a global task may get any copy, unless its node has one
+        there = state.volume_on(name_for(state, task, volume, task.node_id), task.node_id)
+        return there is None or there is volume or there.provisional
+    others = [item for item in state.volumes_named(volume.name) if item.restore is None]
+    if user in volume.users or any(user in item.users for item in others):
+        return user in volume.users
+    return bool(restore.target) or not any(item.restored_by for item in others)
+
+
+def name_for(state: ClusterState, task: Task, volume: Volume, node_id: str) -> str:
+    """Return the name under which the task would mount the volume on another node."""
+    here, there = (task_volumes(state, task, key) for key in (volume.node_id, node_id))
+    return dict(zip(here, there, strict=False)).get(volume.name, volume.name)

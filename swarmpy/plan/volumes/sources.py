@@ -1,0 +1,158 @@
+"""Which of a snapshot's volumes a restore reads, and which recorded copy each takes the place of.
+
+A name can appear once for each node: as the volumes of replicas or of a global service, or as old copies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import RestoreVolumes
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.objects import Volume, VolumeRestore, VolumeUser
+from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.plan.volumes.moves import volumes_moving_with
+from swarmpy.plan.volumes.restores import is_restoring, restore_of
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.snapshot import ClusterState
+
+
+def _slots(volume: Volume | SavedVolume) -> set[VolumeUser]:
+    """Return the users that take their data along. A global service has other data on each node."""
+    return {user for user in volume.users if user.slot}
+
+
+def current(entries: Sequence[SavedVolume]) -> list[SavedVolume]:
+    """Return those of the entries for one name that are not old copies of another."""
+    used = [entry for entry in entries if entry.users]
+    unmoved = [entry for entry in entries if entry.mark is None or not entry.mark.moved_to]
+    return [
+        entry
+        for entry in used or unmoved or entries
+        if not any(_slots(entry) & _slots(other) and other.taken_at > entry.taken_at for other in used)
+    ]
+
+
+def entry_for(state: ClusterState, manifest: Manifest, volume: Volume) -> SavedVolume | None:
+    """Return the latest data of a recorded volume, which may have been on another node then."""
+
+    def rank(entry: SavedVolume) -> tuple[bool, int]:
+        return bool(_slots(entry) & _slots(volume)), entry.taken_at
+
+    sources = {item.node_id for item in state.volumes_named(volume.name) if item.moved_to == volume.node_id}
+    related = (
+        entry
+        for entry in manifest.volumes
+        if entry.name == volume.name and (rank(entry)[0] or entry.node_id in {volume.node_id, *sources})
+    )
+    return max(related, key=rank, default=None)
+
+
+def restore_from(entry: SavedVolume, restore_id: str) -> VolumeRestore:
+    """Return a restore of the entry that has no target yet."""
+    return VolumeRestore(
+        id=restore_id,
+        snapshot=entry.restic_id,
+        taken_at=entry.taken_at,
+        labels=entry.labels,
+        total=entry.size,
+    )
+
+
+def choose_entry(
+    state: ClusterState, manifest: Manifest, name: str, *, source: str = "", target: str = ""
+) -> SavedVolume:
+    """Return the entry of the node `source` (an ID or a hostname), or else the only current one. Of several,
+    the one that is lost counts, or else that of the node with the ID `target`. Raises ClusterError.
+    """
+    entries = [entry for entry in manifest.volumes if entry.name == name]
+    if not entries:
+        known = listed({entry.name for entry in manifest.volumes}) or "none"
+        raise NotFound(
+            f"snapshot {manifest.id} has no volume {name} (it has {known}): the volume is excluded, or has "
+            "never been stored; see 'swarmpy snapshot ls', or choose another time with --at"
+        )
+    named = [entry for entry in entries if source in ("", entry.node_id, entry.node_name)]
+    moved = (entry for entry in entries if source == node_name(state, _holder_id(state, entry)))
+    chosen = current(named or list(moved))
+    own = [entry for entry in chosen if _holder_id(state, entry) == target]
+    lost = [entry for entry in chosen if not is_reachable(state.nodes.get(_holder_id(state, entry)))]
+    for candidates in (chosen, [*lost, *own]):
+        if len(candidates) == 1:
+            return candidates[0]
+    names = [entry.node_name for entry in entries]
+    nodes = listed(
+        entry.node_name if names.count(entry.node_name) == 1 else entry.node_id for entry in entries
+    )
+    raise InvalidArgument(f"the snapshot has volume {name} from node {nodes}: choose one with --from NODE")
+
+
+def _holder_id(state: ClusterState, entry: SavedVolume) -> str:
+    """Return the ID of the node that has the entry's data now, or that lost it."""
+    copies = state.volumes_named(entry.name)
+    if followed := [item for item in copies if _slots(item) & _slots(entry)]:
+        return followed[0].node_id
+    own = state.volume_on(entry.name, entry.node_id)
+    return own.moved_to if own is not None and own.moved_to else entry.node_id
+
+
+def request(
+    state: ClusterState,
+    manifest: Manifest,
+    entry: SavedVolume,
+    restore_id: str,
+    *,
+    target: str = "",
+    new_name: str = "",
+    overwrite: bool = False,
+) -> RestoreVolumes:
+    """Return the command that restores the entry, on the node with the ID `target` if that is given.
+
+    From a lost node, the other volumes of the same tasks come along. Raises ClusterError.
+    """
+    restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
+    node_id, name = _holder_id(state, entry), new_name or entry.name
+    holder, is_up = state.volume_on(entry.name, node_id), is_reachable(state.nodes.get(node_id))
+    if name != entry.name or holder is None or not holder.users:  # no task is waiting for it
+        node_id = target or (node_id if is_up else _any_node(state, name))
+        restore = replace(restore, labels={} if name != entry.name else entry.labels)
+        return _checked(state, RestoreVolumes(node_id=node_id, restores={name: restore}, target=node_id))
+    restores = {name: restore}
+    for other in () if is_up else volumes_moving_with(state, name, node_id):
+        companion = state.volume_on(other, node_id)
+        if companion is not None and other != name and (found := entry_for(state, manifest, companion)):
+            restores[other] = restore_from(found, restore_id)
+    return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))
+
+
+def _any_node(state: ClusterState, name: str) -> str:
+    def is_free(node_id: str) -> bool:
+        coming = (item for item in state.volumes_named(name) if is_restoring(item))
+        return not state.volume_on(name, node_id) and all(
+            restore_of(item).target != node_id for item in coming
+        )
+
+    nodes = [node.id for node in state.nodes if is_reachable(node) and is_active(node) and is_free(node.id)]
+    if not nodes:
+        raise FailedPrecondition(f"no active node is without a volume {name}: choose one with --node")
+    return min(nodes, key=lambda key: len(state.tasks_on(key)))
+
+
+def _checked(state: ClusterState, command: RestoreVolumes) -> RestoreVolumes:
+    """Refuse to stop tasks whose replacements could not start."""
+    node = state.nodes.get(command.target or command.node_id)
+    if command.target and not is_reachable(node):
+        raise FailedPrecondition(
+            "the node in --node is down: choose another, or leave the choice to the cluster"
+        )
+    if node is not None and is_reachable(node) and not is_active(node):
+        for task in (item for name in command.restores for item in tasks_using(state, name, node.id)):
+            raise FailedPrecondition(
+                f"node {node.hostname} accepts no new tasks, so {task.name} could not start again: set the "
+                "node to active first"
+            )
+    return command

@@ -1,0 +1,344 @@
+"""Restores from snapshots: where volumes go, and that no task starts before its data is there."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.objects import Repository, SnapshotSettings, VolumeUser
+from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.plan.cluster.restore import restore
+from swarmpy.plan.cluster.snapshot_restore import prepare
+from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.volumes import restore_planner, sources
+from swarmpy.plan.volumes.mounts import task_volumes, user_of
+from swarmpy.state.changes import Put
+from tests.plan.harness import SECOND, make_node
+from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
+
+REPOSITORY = Repository(location="/backups", password="secret")
+ANONYMOUS = {"Type": "volume", "Target": "/cache"}
+
+
+class Cluster(VolumeHarness):
+    """`content` has the restic ID that each volume was restored from, by node ID and name."""
+
+    def __init__(self):
+        super().__init__(new=True)
+        self.put(Put(replace(self.state.cluster, snapshots=SnapshotSettings(repository=REPOSITORY))))
+        self.content = {}
+
+    def snapshot(self, *unused, without=()):
+        recorded = [(item.name, item.node_name, item.users) for item in self.state.volumes]
+        entries = tuple(
+            SavedVolume(
+                name=name, node_id=f"node-{node}", node_name=node, restic_id=f"{name}@{node}",
+                snapshot_id="s", taken_at=self.now, users=users,
+            )
+            for name, node, users in (*recorded, *((*item, ()) for item in unused))
+            if name not in without
+        )  # fmt: skip
+        self.manifest = Manifest(id="s", cluster_id="c", taken_at=self.now, volumes=entries)
+
+    def lose(self, node):
+        self.set_node(node, state=NodeState.DOWN)
+        self.settle()
+
+    def request(self, name="data", *, source="", node="", **options):
+        target = node and f"node-{node}"
+        entry = sources.choose_entry(self.state, self.manifest, name, source=source, target=target)
+        key = f"r{self.state.version}"
+        self.submit(sources.request(self.state, self.manifest, entry, key, target=target, **options))
+
+    def recover(self, first, grace=0):
+        """Restore the cluster on a machine with the hostname `first`."""
+        self.recovery = prepare(self.state, self.manifest, REPOSITORY, grace=grace)
+        manager = c.JoinNode(
+            id=f"node-new-{first}", role=Role.MANAGER, address="192.0.2.9", certificate="", hostname=first,
+            feature_level=2,
+        )  # fmt: skip
+        self.state = restore(self.now, self.recovery.state, manager, "192.0.2.9:2377", grace)
+        self._incremental = reconcile.Planner()
+        self.join(first)
+
+    def join(self, name, **fields):
+        self.put(Put(replace(make_node(name, feature_level=2, **fields), id=f"node-new-{name}")))
+        self.settle()
+
+    def advance_restores(self):
+        while restore_planner.plan(self.now, self.state).changes:
+            self.submit(c.AdvanceRestores())
+
+    def report_restore(self, volume, holder="", **fields):
+        status = replace(self.state.volumes[volume.id].restore, **fields)
+        self.submit(c.ReportRestore(volume=volume.id, restore=status, holder=holder))
+
+    def finish_restores(self):
+        """Do what the leader does, and let the agents run after every step."""
+        while True:
+            self.advance_restores()
+            self.settle()
+            if (volume := next(restore_planner.startable(self.state, ()), None)) is None:
+                return
+            status = volume.restore
+            self.hold(status.target.removeprefix("node-"), status.name)
+            self.settle()
+            self.report_restore(volume, phase="committing", written=True)
+            self.content[status.target, status.name] = status.snapshot
+            self.report_restore(volume, holder="h")
+
+    def data(self, service="db"):
+        """Return what each running task of the service has in its volumes."""
+        running = [task for task in self.slots(service) if task.status.state == TaskState.RUNNING]
+        mounted = ((task, task_volumes(self.state, task, task.node_id)) for task in running)
+        return sorted([self.content.get((task.node_id, name)) for name in names] for task, names in mounted)
+
+    def reasons(self, service="db"):
+        return " ".join(task.status.err for task in self.slots(service))
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def deploy_database(cluster, **options):
+    cluster.deploy(stateful(mounts=[mount("data"), mount("wal")], **options))
+    cluster.snapshot()
+    return cluster.where()[0]
+
+
+@pytest.mark.parametrize("removed", [False, True])
+def test_task_of_a_lost_node_starts_once_all_its_volumes_are_restored(cluster, removed):
+    home = deploy_database(cluster)
+    cluster.lose(home)
+    if removed:
+        cluster.remove_node(home)
+    assert f"'swarmpy snapshot restore --from {home} data'" in cluster.reasons()
+    cluster.request(source=home)
+    cluster.settle()
+    assert "is being restored from a snapshot" in cluster.reasons()
+    cluster.finish_restores()
+    assert cluster.data() == [[f"data@{home}", f"wal@{home}"]]
+
+
+def test_node_that_returns_keeps_its_copy_and_does_not_get_the_task(cluster):
+    home = deploy_database(cluster)
+    cluster.lose(home)
+    cluster.request(node=other_than(home))
+    cluster.finish_restores()
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.deploy(stateful(mounts=[mount("data"), mount("wal")], image="app:2"))
+    cluster.settle()
+    assert cluster.where() == [other_than(home)]
+    old = cluster.state.volume_on("data", f"node-{home}")
+    assert (old.users, old.left_by, old.moved_to) == ((), (VolumeUser("db", 1),), "")
+    cluster.snapshot()
+    assert sources.choose_entry(cluster.state, cluster.manifest, "data").node_name == other_than(home)
+
+
+def test_node_that_returns_during_the_copy_is_not_replaced_by_older_data(cluster):
+    home = deploy_database(cluster)
+    cluster.lose(home)
+    cluster.request()
+    cluster.set_node(home, state=NodeState.READY)
+    for volume in cluster.state.restoring_volumes():
+        with pytest.raises(FailedPrecondition, match="has returned"):
+            cluster.report_restore(volume, phase="committing", written=True)
+        cluster.report_restore(volume, phase="failed")
+    cluster.settle()
+    assert cluster.where() == [home]
+
+
+@pytest.mark.parametrize("end", ["cancel", "fail"])
+@pytest.mark.parametrize("new_name", ["", "copy"])
+def test_restore_that_does_not_finish_leaves_the_records_as_they_were(cluster, end, new_name):
+    def records():
+        return [replace(item, version=0, updated_at=0) for item in cluster.state.volumes]
+
+    cluster.lose(deploy_database(cluster))
+    before = records()
+    cluster.request(new_name=new_name)
+    if end == "cancel":
+        cluster.submit(c.CancelRestore(name=new_name or "wal"))
+    for volume in cluster.state.restoring_volumes():
+        cluster.report_restore(volume, phase="failed", error="no space")
+    cluster.advance(61)
+    cluster.advance_restores()
+    assert (records(), cluster.where()) == (before, [])
+
+
+def test_restore_in_place_stops_the_task_and_a_second_copy_does_not(cluster):
+    home = deploy_database(cluster)
+    [before] = cluster.slots()
+    cluster.request(new_name="copy")
+    cluster.finish_restores()
+    assert (cluster.slots(), cluster.content) == ([before], {(f"node-{home}", "copy"): f"data@{home}"})
+    cluster.deploy(stateful("reader", mounts=[mount("copy")]))
+    assert cluster.data("reader") == [[f"data@{home}"]]
+    cluster.request(overwrite=True)
+    cluster.finish_restores()
+    assert cluster.data() == [[f"data@{home}", None]]
+    assert cluster.slots()[0].id != before.id
+
+
+def test_bad_requests(cluster):
+    cluster.deploy(stateful(replicas=3))
+    cluster.snapshot()
+    with pytest.raises(NotFound, match=r"has no volume date \(it has data\)"):
+        cluster.request("date")
+    with pytest.raises(InvalidArgument, match="from node w1, w2, w3: choose one with --from"):
+        cluster.request()
+    with pytest.raises(FailedPrecondition, match="on node w1, which is up"):
+        cluster.request(source="w1", node="w2")
+    cluster.set_node("w1", availability="pause")
+    with pytest.raises(FailedPrecondition, match="could not start again"):
+        cluster.request(node="w1", overwrite=True)
+    cluster.request(node="w2", overwrite=True)
+    with pytest.raises(FailedPrecondition, match="is being restored: wait"):
+        cluster.request(node="w2", overwrite=True)
+    with pytest.raises(ClusterError, match="is being restored"):
+        cluster.submit(c.MoveVolume(id="m", name="data", node_id="node-w2", target="node-w3"))
+
+
+def test_target_must_suit_the_task(cluster):
+    home = deploy_database(cluster, template={"Placement": {"Constraints": ["node.hostname!=w3"]}})
+    cluster.lose(home)
+    with pytest.raises(FailedPrecondition, match=r"on node w3: db\.1 could not run there"):
+        cluster.request(node="w3")
+    cluster.lose(other_than(home))
+    with pytest.raises(FailedPrecondition, match="no node can take volume data, wal"):
+        cluster.request()
+
+
+SERVICES = {
+    "db": stateful(mounts=[mount("data"), mount("wal")]),
+    "reader": stateful("reader", mounts=[mount("data") | {"ReadOnly": True}]),
+    "slots": stateful("slots", 3, mounts=[mount("slot-{{.Task.Slot}}")]),
+    "anonymous": stateful("anonymous", 2, mounts=[ANONYMOUS]),
+    "replicas": stateful("replicas", 3, mounts=[mount("same")]),
+    "free": stateful("free", mounts=[mount("free")], affinity="none"),
+    "preferred": stateful("preferred", mounts=[mount("soft")], affinity="preferred"),
+    "by-host": stateful("by-host", mounts=[mount("on-{{.Node.Hostname}}")]),
+    "global": stateful("global", None, mounts=[mount("logs"), ANONYMOUS]),
+}
+
+
+@pytest.mark.parametrize(
+    "seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.full) for seed in (0, *range(3, 12)))]
+)
+def test_no_task_of_a_restored_cluster_starts_without_its_data(cluster, seed):
+    chance = random.Random(seed)
+    services = ["db", *chance.sample(sorted(SERVICES.keys() - {"db"}), 3)] if seed else list(SERVICES)
+    for name in services:
+        cluster.deploy(SERVICES[name])
+    cluster.snapshot(("unused", "w2"))
+    saved = {}
+    for task in (task for name in services for task in cluster.slots(name)):
+        names = task_volumes(cluster.state, task, task.node_id)
+        node = task.node_id.removeprefix("node-")
+        saved.setdefault(user_of(task), []).append([f"{name}@{node}" for name in names])
+
+    def check(report=cluster.report):
+        def checked(task, state, err=""):
+            names = task_volumes(cluster.state, task, task.node_id)
+            if state == TaskState.RUNNING:
+                assert [cluster.content.get((task.node_id, name)) for name in names] in saved[user_of(task)]
+            return report(task, state, err)
+
+        return checked
+
+    cluster.report = check()
+    first, *others = chance.sample(["w1", "w2", "w3", "a", "b", "c"], 3)
+    cluster.recover(first)
+    cluster.finish_restores()
+    assert cluster.data() == saved[VolumeUser("db", 1)]
+    for name in others:
+        cluster.join(name)
+        cluster.finish_restores()
+    assert not cluster.state.restoring_volumes()
+    assert sorted(cluster.content.values()) == sorted(entry.restic_id for entry in cluster.manifest.volumes)
+    for name in services:
+        expected = sorted(data for user, copies in saved.items() if user.service == name for data in copies)
+        assert cluster.data(name) == expected
+
+
+def test_global_task_gets_the_volume_of_its_namesake_and_a_further_node_starts_empty(cluster):
+    cluster.deploy(stateful(replicas=None))
+    cluster.snapshot()
+    cluster.recover("w2")
+    for name in ("w3", "a", "b"):
+        cluster.finish_restores()
+        cluster.join(name)
+    assert {node: data for (node, _), data in cluster.content.items()} == {
+        "node-new-w2": "data@w2",
+        "node-new-w3": "data@w3",
+        "node-new-a": "data@w1",
+    }
+    assert len(cluster.where()) == 4
+
+
+def test_replica_whose_copy_fits_no_node_waits_until_the_user_gives_up(cluster):
+    cluster.deploy(stateful(replicas=2))
+    second = cluster.where()[1]
+    cluster.snapshot()
+    cluster.recover("a")
+    cluster.finish_restores()
+    assert len(cluster.where()) == 1
+    assert f"--cancel --from {second} data" in cluster.reasons()
+    cluster.submit(c.CancelRestore(name="data", node=second))
+    cluster.settle()
+    assert len(cluster.where()) == 2
+
+
+def test_volume_without_a_snapshot_is_named_and_its_task_waits(cluster):
+    home = deploy_database(cluster)
+    cluster.snapshot(without=("wal",))
+    cluster.recover("a")
+    cluster.finish_restores()
+    assert [item.name for item in cluster.recovery.missing] == ["wal"]
+    assert f"volume rm --force --node {home} wal" in cluster.reasons()
+    cluster.submit(c.ForgetVolume(name="wal", node_id=f"node-{home}"))
+    cluster.settle()
+    assert cluster.data() == [[f"data@{home}", None]]
+    assert cluster.state.cluster.snapshots.suspended
+
+
+def test_volume_that_moved_since_its_last_snapshot_returns(cluster):
+    home = deploy_database(cluster)
+    cluster.submit(
+        c.MoveVolume(id="m", name="data", node_id=f"node-{home}", target=f"node-{other_than(home)}")
+    )
+    cluster.finish_move()
+    cluster.recover("a")
+    cluster.finish_restores()
+    assert cluster.data() == [[f"data@{home}", f"wal@{home}"]]
+
+
+def test_failed_restore_is_tried_again_on_another_node(cluster):
+    cluster.deploy(stateful())
+    cluster.snapshot()
+    cluster.recover("a")
+    cluster.advance_restores()
+    cluster.report_restore(*cluster.state.restoring_volumes(), phase="failed", error="the disk is full")
+    cluster.join("b")
+    assert "the disk is full" in cluster.reasons()
+    cluster.finish_restores()
+    assert cluster.where() == ["new-b"]
+
+
+def test_worker_that_reconnects_within_the_grace_period_keeps_its_data(cluster):
+    home = deploy_database(cluster)
+    cluster.recover("a", grace=3600 * SECOND)
+    cluster.finish_restores()
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.advance_restores()
+    for volume in restore_planner.startable(cluster.state, ()):
+        assert (volume.restore.target, volume.restore.overwrite) == (f"node-{home}", False)
+        cluster.report_restore(volume, phase="failed", error_code="AlreadyExists")
+    assert (cluster.where(), cluster.content, cluster.state.restoring_volumes()) == ([home], {}, [])
