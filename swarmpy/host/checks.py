@@ -15,6 +15,7 @@ PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
 OPTIONAL_MODULES = {
     "ip_vs": "--balancer ipvs",
     "ip_vs_rr": "--balancer ipvs",
+    "ip_vs_wrr": "canaries with --balancer ipvs",
     "esp4": "encrypted overlay networks",
 }
 MIB = 1 << 20

@@ -27,6 +27,7 @@ MODULES = {
     "nft_fib_inet": "NFT_FIB_INET",
     "ip_vs": "IP_VS",
     "ip_vs_rr": "IP_VS_RR",
+    "ip_vs_wrr": "IP_VS_WRR",
     "esp4": "INET_ESP",
 }
 """The kernel modules that swarmpy uses, with their configuration symbols."""

@@ -9,6 +9,8 @@ from swarmpy.model.labels.routes import Route, Settings
 
 CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
+NO_REQUESTS, ALL_REQUESTS = -1, 101
+"""Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -21,6 +23,15 @@ class Server:
 
 
 @dataclass(frozen=True, slots=True)
+class CanaryServers:
+    """The ready tasks of a route's canary, which is named by its spec version, and their share."""
+
+    version: int
+    percent: int
+    servers: tuple[Server, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Backend:
     """A route and its tasks. `name` is unique, and stays the same while the service has the route."""
 
@@ -28,6 +39,20 @@ class Backend:
     service: str
     route: Route
     servers: tuple[Server, ...] = ()
+    canary: CanaryServers | None = None
+
+    @property
+    def pools(self) -> dict[str, tuple[Server, ...]]:
+        """The servers of each version, by the name under which the proxy knows that version's backend."""
+        canary = {self.name + CANARY_SUFFIX: self.canary.servers} if self.canary else {}
+        return {self.name: self.servers, **canary}
+
+    @property
+    def share(self) -> int:
+        """The canary's percentage, or NO_REQUESTS or ALL_REQUESTS if a version has no server."""
+        if self.canary is None or not self.canary.servers:
+            return NO_REQUESTS
+        return self.canary.percent if self.servers or not self.canary.percent else ALL_REQUESTS
 
 
 @dataclass(frozen=True, slots=True)

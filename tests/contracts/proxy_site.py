@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.model.labels.routes import Settings, parse
-from swarmpy.model.routes import Backend, ProxyConfig, Server
+from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig, Server
 from swarmpy.plan.routes.proxy import backend_name
 
 TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
@@ -21,15 +21,19 @@ DEAD = "dead"
 """A task whose port nothing listens on."""
 
 
-def config(routes: dict[str, str], certificates=None, **settings) -> ProxyConfig:
-    """Build a configuration from route labels and the names of their tasks, separated by spaces."""
-    backends = (
-        Backend(
-            backend_name("web", route), "web", route,
-            tuple(Server(task, "127.0.0.1", TASKS.get(task, 9)) for task in tasks.split()),
-        )
-        for label, tasks in routes.items() for route in parse(label)
-    )  # fmt: skip
+def config(routes: dict[str, str], certificates=None, version=1, **settings) -> ProxyConfig:
+    """Build a configuration from route labels and their tasks. "t1 t2 | 10% t3" has t3 as a canary."""
+
+    def servers(tasks):
+        return tuple(Server(task, "127.0.0.1", TASKS.get(task, 9)) for task in tasks.split())
+
+    def backend(route, tasks):
+        stable, _, rest = tasks.partition("|")
+        percent, _, canaries = rest.partition("%")
+        canary = CanaryServers(version, int(percent), servers(canaries)) if rest else None
+        return Backend(backend_name("web", route), "web", route, servers(stable), canary)
+
+    backends = (backend(route, tasks) for label, tasks in routes.items() for route in parse(label))
     return ProxyConfig(Settings(**settings), tuple(backends), certificates)
 
 

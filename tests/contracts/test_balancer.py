@@ -120,6 +120,21 @@ async def test_round_robin_preserves_source_address(balancer: Balancer, lab: Lab
     assert {source for _, source in seen} == {CLIENT}
 
 
+async def test_canaries_get_their_share_of_the_connections(balancer: Balancer, lab: Lab) -> None:
+    before, digests = None, set()
+    for vip, backends in ((VIP, BACKENDS), (VIP6, BACKENDS6)):
+        for canaries, percent, expected in (
+            (backends[2:], 20, [4, 4, 2]), (backends[2:], 60, [2, 2, 6]), (backends[1:], 40, [6, 2, 2]),
+            ((), 0, [2, 2, 2]),
+        ):  # fmt: skip
+            wanted = SandboxTable(services=(VirtualService(vip, backends, canaries, percent),))
+            digests.add(digest := await balancer.apply(lab.client, wanted, before))
+            assert answers(lab.client, vip, sum(expected)) == dict(zip(backends, expected, strict=True))
+            assert await balancer.observe(lab.client) == digest
+            before = wanted
+    assert len(digests) == 8
+
+
 async def test_vip_forwards_all_tcp_and_udp_ports(balancer: Balancer, lab: Lab) -> None:
     await balancer.apply(lab.client, table(*BACKENDS), None)
     assert answers(lab.client, VIP, port=8080) == dict.fromkeys(BACKENDS, 2)

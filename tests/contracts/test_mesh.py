@@ -116,6 +116,19 @@ async def test_every_node_reaches_every_backend_and_preserves_client_address(mes
         assert {source for _, source in seen} == {OUTSIDE}
 
 
+async def test_canaries_get_their_share_of_the_connections(mesh: Lab) -> None:
+    node = mesh.nodes[0]
+    before = node.table
+    for percent in (5, 35):
+        wanted = replace(
+            node.table, ports=(MeshPort("tcp", PORT, 80, BACKENDS, False, (), BACKENDS[1:], percent),)
+        )
+        await node.mesh.apply(wanted, before)
+        seen = Counter(call(mesh.outside, node.address, PORT)[0] for _ in range(20))
+        assert seen == {BACKENDS[0]: 20 - percent // 5, BACKENDS[1]: percent // 5}
+        before = wanted
+
+
 async def test_client_address_inside_ingress_subnet(mesh: Lab) -> None:
     """The ingress subnet is usually 10.0.0.0/24, as are many office networks."""
     client, outside = "10.60.0.77", mesh.name(mesh.outside)

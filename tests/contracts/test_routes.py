@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from collections import Counter
 from contextlib import aclosing
 from pathlib import Path
 
@@ -39,6 +40,15 @@ class Real(Site):
     async def get(self, host: str, path: str = "/") -> Reply:
         return await self.curl(f"http://{host}{path}")
 
+    async def answers(self, count: int, *, preview: bool = False) -> list[str | int]:
+        """Return who answered each request: a task, or the proxy with a status."""
+        found = []
+        async with self.client() as client:
+            for _ in range(count):
+                async with client.get("/", headers={"Swarmpy-Canary": "always"} if preview else {}) as reply:
+                    found.append((await reply.json())["task"] if reply.ok else reply.status)
+        return found
+
     async def workers(self) -> list[int]:
         return runtime.parse_workers(await runtime.ask(self.process.socket, "show proc"))
 
@@ -60,6 +70,10 @@ class Fake:
         asyncio.get_running_loop().call_soon(self.entered.set)
         entry = await self.proxy.request(host, path, 0.3 if path == "/slow" else 0)
         return Reply(entry.status, seen={"task": entry.task_id})
+
+    async def answers(self, count: int, *, preview: bool = False) -> list[str | int]:
+        entries = [await self.proxy.request("a.test", preview=preview) for _ in range(count)]
+        return [entry.task_id or entry.status for entry in entries]
 
 
 @pytest.fixture
@@ -151,6 +165,98 @@ async def test_stop_leaves_nothing(site):
     await site.proxy.stop()
     assert (site.proxy.is_running(), (await site.get("a.test")).status) == (False, 0)
     assert (await site.proxy.counters(), await site.proxy.busy_tasks()) == ({}, set())
+
+
+# ---------------------------------------------------------------- canaries
+
+
+@both
+async def test_a_canary_gets_exactly_its_share_and_is_counted_apart(site):
+    for percent in (0, 1, 7, 50, 100):
+        await site.apply({A: f"t1 t2 | {percent}% t3"})
+        assert (await site.answers(100)).count("t3") == percent
+    versions = (await site.proxy.counters())["web"]
+    assert (versions.stable.requests, versions.canary.requests, sum(versions.canary.latency)) == (
+        342,
+        158,
+        158,
+    )
+
+
+@both
+async def test_a_version_without_a_task_is_skipped_but_at_0_percent_only_previews_reach_the_canary(site):
+    expected = {
+        "t1 | 50%": ("t1", "t1"), "t1 | 100%": ("t1", "t1"), "| 5% t3": ("t3", "t3"), "t1 | 0% t3": ("t1", "t3"),
+        "| 0% t3": (503, "t3"), "t1": ("t1", "t1"),
+    }  # fmt: skip
+    for tasks, (ordinary, preview) in expected.items():
+        await site.apply({A: tasks})
+        assert await site.answers(4) + await site.answers(1, preview=True) == [*[ordinary] * 4, preview], (
+            tasks
+        )
+
+
+@both
+async def test_an_aborted_canary_is_busy_until_its_last_request_ends(site):
+    await site.apply({A: "t1 | 100% t3"})
+    slow = asyncio.create_task(site.get("a.test", "/slow"))
+    await site.entered.wait()
+    await site.apply({A: "t1"})
+    assert (await site.proxy.busy_tasks(), await site.answers(1)) == ({"t3"}, ["t1"])
+    site.release.set()
+    assert ((await slow).task, await site.proxy.busy_tasks()) == ("t3", set())
+
+
+@root
+async def test_steps_need_no_reload_and_fail_no_request(site):
+    await site.apply({A: "t1 | 0%"})
+    workers, load = await site.workers(), asyncio.gather(*(site.answers(150) for _ in range(3)))
+    while not load.done():
+        for tasks in ("t1 | 90% t3", "t1 | 90%", "t2 | 100% t3", "| 5% t3", "t1 | 0% t3"):
+            await site.apply({A: tasks})
+    assert {task for answers in await load for task in answers} <= {"t1", "t2", "t3"}
+    site.proxy = HAProxy(site.directory)
+    await site.apply({A: "t1 | 100% t3"})
+    assert (await site.answers(1), await site.workers()) == (["t3"], workers)
+
+
+@root
+async def test_a_regular_pattern_of_requests_is_spread_over_both_versions(site):
+    await site.apply({A: "t1 | 50% t3"})
+    answers = await site.answers(100)
+    for period in (2, 4, 5):
+        assert all(0.4 < answers[step::period].count("t3") * period / 100 < 0.6 for step in range(period))
+
+
+@root
+async def test_the_preview_header_overrides_the_cookie_and_a_canary_has_the_routes_options(site):
+    await site.apply({A: "t1 | 0% t3", f"b.test,tls=off,basic-auth={PASSWORD}": "t1 | 100% t3"})
+    cookie, never = ("-b", "swarmpy-canary=always"), ("-H", "Swarmpy-Canary: never")
+    reply = await site.curl("http://a.test", *cookie)
+    assert (reply.task, "cache-control: no-store" in reply.head) == ("t3", True)
+    assert (await site.curl("http://a.test", *cookie, *never)).task == "t1"
+    assert (await site.curl("http://b.test", *cookie)).status == 401
+    assert (await site.curl("http://b.test", "-u", "ann:secret", *never)).task == "t1"
+
+
+@root
+async def test_a_sticky_client_stays_on_its_version(site, tmp_path):
+    sticky = f"{A},sticky=true"
+
+    async def visits(client):
+        jar = str(tmp_path / client)
+        return Counter([(await site.curl("http://a.test", "-b", jar, "-c", jar)).task for _ in range(3)])
+
+    await site.apply({sticky: "t1"})
+    assert await visits("early") == {"t1": 3}
+    await site.apply({sticky: "t1 | 100% t2"})
+    assert (await visits("early"), await visits("late")) == ({"t1": 3}, {"t2": 3})
+    await site.apply({sticky: "t1 | 1% t3"})
+    assert await visits("late") == {"t3": 3}, "also when its task is replaced"
+    await site.apply({sticky: "t1 t3"})
+    assert await visits("late") == {"t3": 3}, "and during the promotion"
+    await site.apply({sticky: "t1 | 100% t2"}, version=2)
+    assert await visits("late") == {"t1": 3}, "the next canary is another version"
 
 
 # ---------------------------------------------------------------- the process

@@ -81,7 +81,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
-from swarmpy.model.routes import Backend, ProxyConfig
+from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
@@ -1148,7 +1148,7 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
     """Whatever the parser accepts is rendered. Text that bypasses it adds no line, word, quote or comment."""
 
     def shape(route: routes.Route) -> str:
-        config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route),))
+        config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route, (), CanaryServers(1, 5)),))
         return re.sub(
             r"[^\s'\"#\\]", "", "".join(proxy_files.render(config, "/d", {}, "", ipv6=True).files.values())
         )
@@ -1167,5 +1167,6 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 def proxy_replies(line: str) -> None:
     for parse in (proxy_runtime.parse_workers, proxy_runtime.parse_servers, proxy_runtime.parse_sessions):
         assert len(parse([line])) <= 1
+    assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
     entry = proxy_runtime.parse_access(line)
     assert entry is None or entry.duration_ms >= 0

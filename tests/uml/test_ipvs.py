@@ -14,7 +14,7 @@ from tests.uml import ipvs_cases, list_cases, loss_cases, machine, sctp_cases
 pytestmark = [pytest.mark.uml, pytest.mark.timeout(600)]
 
 MODULES = (
-    "ip_vs", "ip_vs_rr", "vxlan", "sch_netem", "ipv6", "bridge", "veth", "sctp", "nf_conntrack_netlink", "iptable_mangle", "iptable_nat",
+    "ip_vs", "ip_vs_rr", "ip_vs_wrr", "vxlan", "sch_netem", "ipv6", "bridge", "veth", "sctp", "nf_conntrack_netlink", "iptable_mangle", "iptable_nat",
     "iptable_filter", "ip6table_mangle", "ip6table_nat", "ip6table_filter", "xt_mark", "xt_conntrack", "xt_REDIRECT",
     "ipt_REJECT", "ip6t_REJECT",
 )  # fmt: skip

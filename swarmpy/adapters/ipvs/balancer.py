@@ -11,6 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import cache
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -21,7 +22,7 @@ from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
-from swarmpy.ports import NetworkError, SandboxTable
+from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
@@ -74,6 +75,8 @@ class IpvsBalancer:
             return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
     def _apply(self, sandbox: str, table: SandboxTable) -> str:
+        if any(service.canaries for service in table.services) and not _has_weights():
+            table = replace(table, services=tuple(map(_without_canaries, table.services)))
         marker, desired = self._marker(), diff.backends_of(table)
         kernel.configure()
         conntrack.keep_half_closed()
@@ -130,6 +133,23 @@ def _select_marker(marker_types: tuple[type[PacketMarker], ...]) -> PacketMarker
         else:
             return marker
     raise NetworkError("cannot mark packets for IPVS: " + "; ".join(errors))
+
+
+@cache
+def _has_weights() -> bool:
+    """Return whether the kernel has the scheduler wrr, which it loads on first use."""
+    try:
+        run_in_new_netns(
+            kernel.execute, [diff.Command(diff.CommandType.ADD_SERVICE, diff.MARK, scheduler="wrr")]
+        )
+    except NetworkError as error:
+        logger.warning("VIPs send no connections to canaries without the module ip_vs_wrr: error=%s", error)
+        return False
+    return True
+
+
+def _without_canaries(service: VirtualService) -> VirtualService:
+    return VirtualService(service.vip, tuple(one for one in service.backends if one not in service.canaries))
 
 
 def _remove_drained(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:

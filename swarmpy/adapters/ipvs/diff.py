@@ -3,18 +3,23 @@
 Each VIP has two fwmark services: one for connections (TCP, SCTP) and one for UDP. In the first, a removed
 backend drains at weight 0 until its last connection ends. In the second, it is deleted immediately, and its
 flows move with their next packet.
+
+In the lists of backends by VIP, each appears once per unit of its weight. Only a canary causes weights other
+than 1, and only they use the scheduler wrr, so other services need no more than the module ip_vs_rr.
 """
 
 from __future__ import annotations
 
 import hashlib
 import ipaddress
+import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 
-from swarmpy.adapters.nftables.balancer_rules import rotate_backends
-from swarmpy.ports import NetworkError, SandboxTable
+from swarmpy.adapters.nftables.balancer_rules import rotate_backends, split_backends
+from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 MARK = 0x54000000
 MASK = 0xFF000000
@@ -40,12 +45,13 @@ class CommandType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """An IPVS command. `server` and `weight` apply only to server commands."""
+    """An IPVS command. `server` and `weight` apply to server commands, `scheduler` to the others."""
 
     kind: CommandType
     mark: int
     server: str = ""
     weight: int = 0
+    scheduler: str = "rr"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,10 +65,10 @@ class RealServer:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """An IPVS virtual service. `is_round_robin` means the rr scheduler with no extra flags."""
+    """An IPVS virtual service. `scheduler` is "" if the service has extra flags."""
 
     servers: Mapping[str, RealServer]
-    is_round_robin: bool = True
+    scheduler: str = "rr"
 
 
 def accepts_connections(service: Service) -> bool:
@@ -121,14 +127,27 @@ def normalize_address(address: str) -> str:
 
 def backends_of(table: SandboxTable) -> dict[str, tuple[str, ...]]:
     """Return the normalized backends by VIP. Raises NetworkError."""
-    found = {
-        normalize_address(service.vip): tuple(map(normalize_address, service.backends))
-        for service in table.services
-    }
+    found = {normalize_address(service.vip): _weighted(service) for service in table.services}
     for vip, backends in found.items():
         if any((":" in backend) != (":" in vip) for backend in backends):
             raise NetworkError(f"VIP {vip} cannot have backends of the other IP version")
     return found
+
+
+def _weighted(service: VirtualService) -> tuple[str, ...]:
+    stable, canaries = split_backends(service.backends, service.canaries)
+    if not canaries:
+        return tuple(map(normalize_address, stable))
+    stable_weight, canary_weight = (100 - service.percent) * len(canaries), service.percent * len(stable)
+    unit = math.gcd(stable_weight, canary_weight)
+    return (
+        *[normalize_address(one) for one in stable] * (stable_weight // unit),
+        *[normalize_address(one) for one in canaries] * (canary_weight // unit),
+    )
+
+
+def _scheduler(weights: Mapping[str, int]) -> str:
+    return "wrr" if max(weights.values(), default=1) > 1 else "rr"
 
 
 def assign_numbers(
@@ -157,7 +176,7 @@ def plan_commands(
     """
     marks: set[int] = set()
     for vip, backends in desired.items():
-        order = rotate_backends(backends, f"{seed} {vip}")
+        order = Counter(rotate_backends(backends, f"{seed} {vip}"))
         for mark in marks_of(vip, numbers[vip]):
             marks.add(mark)
             yield from _service_commands(mark, services.get(mark), order)
@@ -182,20 +201,23 @@ def partition_commands(
     return updates, removals
 
 
-def _service_commands(mark: int, service: Service | None, backends: tuple[str, ...]) -> Iterator[Command]:
+def _service_commands(mark: int, service: Service | None, weights: dict[str, int]) -> Iterator[Command]:
+    scheduler = _scheduler(weights)
     if service is None:
-        yield Command(CommandType.ADD_SERVICE, mark)
-    elif not service.is_round_robin:
-        yield Command(CommandType.SET_SERVICE, mark)
+        yield Command(CommandType.ADD_SERVICE, mark, scheduler=scheduler)
+    elif service.scheduler != scheduler == "wrr":  # first, because rr would give a canary a full share
+        yield Command(CommandType.SET_SERVICE, mark, scheduler=scheduler)
     servers = service.servers if service else {}
     # The kernel starts with the server added last.
-    for backend in reversed(backends):
+    for backend, weight in reversed(weights.items()):
         if backend not in servers:
-            yield Command(CommandType.ADD_SERVER, mark, backend, 1)
-        elif servers[backend].weight != 1 or not servers[backend].is_nat:
-            yield Command(CommandType.SET_SERVER, mark, backend, 1)
+            yield Command(CommandType.ADD_SERVER, mark, backend, weight)
+        elif servers[backend].weight != weight or not servers[backend].is_nat:
+            yield Command(CommandType.SET_SERVER, mark, backend, weight)
     if service:
-        yield from _retire_servers(mark, service, frozenset(backends))
+        yield from _retire_servers(mark, service, frozenset(weights))
+        if service.scheduler != scheduler == "rr":
+            yield Command(CommandType.SET_SERVICE, mark)
 
 
 def _retire_servers(mark: int, service: Service, keep: frozenset[str]) -> Iterator[Command]:
@@ -227,19 +249,21 @@ def remove_drained(services: Mapping[int, Service], live: Iterable[int]) -> Iter
 
 def active_backends(
     services: Mapping[int, Service], numbers: Mapping[str, int]
-) -> dict[str, frozenset[str]] | None:
-    """Return the active backends by VIP, or None if the services have drifted."""
+) -> dict[str, Counter[str]] | None:
+    """Return the active backends' weights by VIP, or None if the services have drifted."""
     found = {}
     for vip, number in numbers.items():
         sets = []
         for mark in marks_of(vip, number):
             service = services.get(mark)
-            if service is None or not service.is_round_robin:
+            if service is None:
                 return None
-            active = {name: one for name, one in service.servers.items() if one.weight}
-            if any(item.weight != 1 or not item.is_nat for item in active.values()):
+            active = Counter({name: one.weight for name, one in service.servers.items() if one.weight})
+            if service.scheduler != _scheduler(active) or not all(
+                service.servers[one].is_nat for one in active
+            ):
                 return None
-            sets.append(frozenset(active))
+            sets.append(active)
         if sets[0] != sets[1]:
             return None
         found[vip] = sets[0]
@@ -251,5 +275,5 @@ def active_backends(
 
 def digest(label: object, active: Mapping[str, Iterable[str]]) -> str:
     """Return the digest of a sandbox's marking label and active backends."""
-    services = sorted((vip, sorted(set(backends))) for vip, backends in active.items())
+    services = sorted((vip, sorted(Counter(backends).items())) for vip, backends in active.items())
     return hashlib.blake2b(repr((label, services)).encode(), digest_size=8).hexdigest()

@@ -110,8 +110,8 @@ def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
     with Netlink(netlink.GENERIC) as nl:
         listed = map(parse_service, nl.dump(_genl_family(), struct.pack("=BBH", _GET_SERVICE, 1, 0)))
         found = {
-            mark: Service(dict(_list_servers(nl, mark)), round_robin)
-            for mark, round_robin in listed
+            mark: Service(dict(_list_servers(nl, mark)), scheduler)
+            for mark, scheduler in listed
             if is_managed(mark)
         }
     return found | get_services(mark for mark in expected if mark not in found)
@@ -135,11 +135,11 @@ def _list_servers(nl: Netlink, mark: int) -> Iterator[tuple[str, RealServer]]:
         yield parse_server(reply, is_ipv6(mark))
 
 
-def parse_service(body: bytes) -> tuple[int, bool]:
-    """Parse a service reply into (mark, whether it is plain round-robin)."""
+def parse_service(body: bytes) -> tuple[int, str]:
+    """Parse a service reply into its mark and `Service.scheduler`."""
     attrs = attributes(attributes(body[4:])[1])
     flags = int(struct.unpack_from("=I", attrs[7])[0]) & ~_HASHED
-    return read_uint(attrs.get(5)), read_string(attrs[6]) == "rr" and not flags
+    return read_uint(attrs.get(5)), "" if flags else read_string(attrs[6])
 
 
 def parse_server(body: bytes, v6: bool) -> tuple[str, RealServer]:
@@ -173,7 +173,7 @@ def _command_body(command: Command) -> bytes:
     family, netmask = (10, 128) if is_ipv6(command.mark) else (2, 0xFFFFFFFF)
     service = attribute(1, struct.pack("=H", family)) + u32(5, command.mark)
     if command.kind in (CommandType.ADD_SERVICE, CommandType.SET_SERVICE):
-        service += string(6, "rr") + attribute(7, struct.pack("=II", 0, 0xFFFFFFFF))
+        service += string(6, command.scheduler) + attribute(7, struct.pack("=II", 0, 0xFFFFFFFF))
         service += attribute(8, bytes(4)) + u32(9, netmask)
     body = nested(1, service)
     if command.server:

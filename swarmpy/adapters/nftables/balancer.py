@@ -122,7 +122,7 @@ class NftBalancer:
         label, current = balancer_rules.digest(table), self._read_fingerprint(sandbox)
         if current.label == label and current.env_digest == fingerprint.digest(policy_routing.environment()):
             return label
-        known, path = _known_backends(current, before), policy_routing.find_return_path(table)
+        known, path = _known_services(current, before), policy_routing.find_return_path(table)
         env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
         rewrite_returns = _return_rules_changed(current, table, before, env_digest)
         if known is None:
@@ -168,14 +168,14 @@ class NftBalancer:
             self._run(f"delete table {balancer_rules.TABLE}\n")
 
 
-def _known_backends(
+def _known_services(
     current: fingerprint.Fingerprint, before: SandboxTable | None
-) -> Mapping[str, tuple[str, ...] | None] | None:
-    """Return the installed backends by VIP (None if unknown), or None if the ruleset must be replaced."""
+) -> Mapping[str, VirtualService | None] | None:
+    """Return the installed services by VIP (None if unknown), or None if the ruleset must be replaced."""
     if not current.label or balancer_rules.IPVS_MARK_CHAIN in current.chains:
         return None
     if before is not None and balancer_rules.digest(before) == current.label:
-        return {service.vip: service.backends for service in before.services}
+        return {service.vip: service for service in before.services}
     return {vip: None for vip in map(balancer_rules.vip_of, current.chains) if vip}
 
 
@@ -195,12 +195,12 @@ def _return_rules_changed(
     return current.env_digest != env_digest
 
 
-def _delete_stale_flows(table: SandboxTable, known: Mapping[str, tuple[str, ...] | None] | None) -> None:
+def _delete_stale_flows(table: SandboxTable, known: Mapping[str, VirtualService | None] | None) -> None:
     """Delete flows that go to no current backend, for services that are new, removed or have lost
     backends.
     """
     desired: dict[str, tuple[str, ...]] = {service.vip: service.backends for service in table.services}
-    current = known or {}
+    current = {vip: service.backends for vip, service in (known or {}).items() if service}
     changed = {
         vip: backends
         for vip, backends in desired.items()

@@ -8,8 +8,9 @@ enough to find what to remove.
 from __future__ import annotations
 
 import hashlib
+import math
 import re
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -129,11 +130,11 @@ def render_diff(
     table: SandboxTable,
     path: ReturnPath | None,
     seed: str,
-    known: Mapping[str, tuple[str, ...] | None],
+    known: Mapping[str, VirtualService | None],
     *,
     rewrite_returns: bool,
 ) -> str:
-    """Render an incremental update from `known` (backends by VIP, None if unknown) to `table`.
+    """Render an incremental update from `known` (services by VIP, None if unknown) to `table`.
 
     With `rewrite_returns`, the return path rules are also rewritten or removed.
     """
@@ -143,7 +144,7 @@ def render_diff(
     for vip in removed:
         lines += [f"flush chain {TABLE} {chain_of(vip)}", f"delete chain {TABLE} {chain_of(vip)}"]
     for vip, service in desired.items():
-        if vip not in known or known[vip] != service.backends:
+        if vip not in known or known[vip] != service:
             lines += _service_rules(service, seed, flush=vip in known)
     lines += _elements("add", (vip for vip in desired if vip not in known))
     if rewrite_returns:
@@ -156,7 +157,24 @@ def _service_rules(service: VirtualService, seed: str, *, flush: bool = False) -
     backends = rotate_backends([validated(backend) for backend in service.backends], f"{seed} {service.vip}")
     first = f"flush chain {TABLE} {chain}" if flush else f"add chain {TABLE} {chain}"
     family = "ip6" if ":" in service.vip else "ip"
-    return [first, *(f"add rule {TABLE} {chain} {rule}" for rule in _balance_rules(family, backends))]
+    stable, canaries = split_backends(backends, service.canaries)
+    rules = _balance_rules(family, stable)
+    if canaries:
+        rules.insert(0, f"{share_match(service.percent)} {round_robin_rules(family, canaries)[0]}")
+    return [first, *(f"add rule {TABLE} {chain} {rule}" for rule in rules)]
+
+
+def split_backends(backends: Sequence[str], canaries: Collection[str]) -> tuple[list[str], list[str]]:
+    """Return the stable backends and the canaries, in order. If all are canaries, they count as stable."""
+    stable = [one for one in backends if one not in canaries]
+    return (stable, [one for one in backends if one in canaries]) if stable else (list(backends), [])
+
+
+def share_match(percent: int) -> str:
+    """Return a match for `percent` of the connections that reach it: evenly spaced, and never ahead of it."""
+    period = 100 // math.gcd(percent, 100)
+    slots = ", ".join(str(slot) for slot in range(period) if (slot + 1) * percent % 100 < percent)
+    return f"numgen inc mod {period} {{ {slots} }}"
 
 
 def _balance_rules(family: str, backends: Sequence[str]) -> list[str]:

@@ -11,7 +11,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarmpy.adapters.linux.conntrack import HALF_CLOSED_TIMEOUT
-from swarmpy.adapters.nftables.balancer_rules import KEEP_TRACKING, LINK_RE, MARK, rotate_backends, validated
+from swarmpy.adapters.nftables.balancer_rules import (
+    KEEP_TRACKING,
+    LINK_RE,
+    MARK,
+    rotate_backends,
+    share_match,
+    split_backends,
+    validated,
+)
 from swarmpy.model.network import addressing
 from swarmpy.ports import MeshPort, MeshTable, NetworkError
 
@@ -238,7 +246,11 @@ def _port_rules(port: MeshPort, table: MeshTable, *, flush: bool = False) -> lis
         match_family = "meta nfproto ipv4" if family == "ip" else "meta nfproto ipv6"
         if backends and port.snat:
             rules.append(f"{match_family} ct mark set {_SNAT_MARK:#x}")
-        rules += [f"{match_family} {rule}" for rule in _round_robin_rules(port, family, backends)]
+        stable, canaries = split_backends(backends, port.canaries)
+        if canaries:
+            dnat = _round_robin_rules(port, family, canaries)[0]
+            rules.append(f"{match_family} {share_match(port.percent)} {dnat}")
+        rules += [f"{match_family} {rule}" for rule in _round_robin_rules(port, family, stable)]
     first = f"flush chain {TABLE} {chain}" if flush else f"add chain {TABLE} {chain}"
     return [first, *(f"add rule {TABLE} {chain} {rule}" for rule in rules)]
 

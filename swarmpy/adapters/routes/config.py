@@ -1,23 +1,27 @@
 """Rendering of HAProxy's configuration files. Pure.
 
 One frontend finds a request's backend in a map, by the longest prefix of HOST/PATH/. Each route has a
-backend, which applies its options. Text is never escaped: `word` refuses whatever could need that.
+backend, which applies its options, and during a canary release a second one. Text is never escaped: `word`
+refuses whatever could need that.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model.labels.routes import AUTO, DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT, OFF, Route, Settings
-from swarmpy.model.routes import Backend, ProxyConfig, Server
+from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConfig, Server
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 from swarmpy.ports.routes import ProxyError
 
-MAIN_FILE, WORKER_SOCKET = "haproxy.cfg", "run/worker.sock"
+MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
 NO_ROUTE, LATENCY_TABLE, ACCESS_RING = "no-route", "latency", "access"
+TURNS_TABLE = "turns"
+PREVIEW = "swarmpy-canary"
+"""The name of the header and of the cookie that choose a version."""
 MIN_TUNNEL_TIMEOUT = 3600
 """Seconds for which a WebSocket may be idle, unless the route allows more."""
 _WORD = re.compile(r"[A-Za-z0-9._~@:+*/$-]+")
@@ -38,7 +42,7 @@ longer be changed, so it passes those requests to the new worker.
 
 @dataclass(frozen=True, slots=True)
 class Rendered:
-    """The files by name. `generation` changes whenever more than the servers do, which needs a reload."""
+    """The files by name. `generation` changes with more than the servers and shares, which needs a reload."""
 
     files: Mapping[str, str]
     generation: str
@@ -84,7 +88,12 @@ def render(
         *_HANDOVER_RULES,
         *_forwarded_headers(config.settings),
         *_dispatch(directory, thumbprint),
+        *_choose_version([one for one in config.backends if one.canary], directory),
+        " use_backend %[var(txn.route)]",
+        f" default_backend {NO_ROUTE}",
         *_latency(directory),
+        f"backend {TURNS_TABLE}",
+        " stick-table type string len 128 size 1m store gpc0",
         *_handover_backend(directory),
         f"backend {NO_ROUTE}",
         f" http-request return status 404 content-type text/html string '{_NOT_FOUND}'",
@@ -92,8 +101,14 @@ def render(
     ]
     structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
+    files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
+
+
+def shares(config: ProxyConfig) -> dict[str, int]:
+    """Return the entries of SHARES_FILE."""
+    return {backend.name: backend.share for backend in config.backends if backend.canary}
 
 
 def _route_map(backends: Iterable[Backend]) -> str:
@@ -192,8 +207,35 @@ def _dispatch(directory: str, thumbprint: str) -> Iterator[str]:
         " unless { var(txn.route) -m found }"
     )
     yield " http-request disable-l7-retry unless METH_GET"  # a task may have acted on anything else
-    yield " use_backend %[var(txn.route)]"
-    yield f" default_backend {NO_ROUTE}"
+
+
+def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str]:
+    """Set `txn.version` to "stable" or to the reason for using the canary, and switch to its backend.
+
+    Requests are numbered, and each hundred is shuffled in another way: a regular pattern of turns would give
+    the canary the same step of a client's regular pattern of requests every time.
+    """
+    if not backends:
+        return
+    choose, share = " http-request set-var(txn.version)", "var(txn.share) -m int"
+    yield f" http-request set-var(txn.share) var(txn.route),map_str_int({directory}/{SHARES_FILE})"
+    for backend in backends:
+        if backend.canary and backend.route.sticky:
+            cookie, this = _cookie(backend), f"{{ var(txn.route) -m str {word(backend.name)} }}"
+            returning = f"{{ req.cook({cookie}-canary) -m str {backend.canary.version:d} }}"
+            yield f"{choose} str(stable) if {this} {{ req.cook({cookie}) -m found }}"
+            yield f"{choose} str(sticky) if {this} {returning} {{ {share} gt 0 }}"
+    for source in ("cook", "hdr"):
+        yield f"{choose} str(stable) if {{ req.{source}({PREVIEW}) -m str -i never }}"
+        yield f"{choose} str(preview) if {{ {share} ge 0 }} {{ req.{source}({PREVIEW}) -m str -i always }}"
+    yield " acl chosen var(txn.version) -m found"
+    yield " acl canary var(txn.version) -m str sticky preview share"
+    yield f"{choose} str(share) if {{ {share} eq {ALL_REQUESTS} }} !canary"
+    yield f" http-request track-sc1 var(txn.route) table {TURNS_TABLE} if {{ {share} gt 0 }} !chosen"
+    yield " http-request set-var(txn.turn) sc_inc_gpc0(1),sub(1) if { sc_tracked(1) }"
+    rank = "var(txn.turn),div(100),add(txn.turn),mul(37),add(99),mod(100)"
+    yield f"{choose} str(share) if {{ {rank},sub(txn.share) -m int lt 0 }}"
+    yield f" http-request set-var(txn.route) var(txn.route),concat({CANARY_SUFFIX}) if canary"
 
 
 def _latency(directory: str) -> Iterator[str]:
@@ -222,7 +264,17 @@ def _backend(backend: Backend, settings: Settings) -> Iterator[str]:
         yield f"userlist {name}"
         for user, _, password in (entry.partition(":") for entry in route.basic_auth):
             yield f" user {word(user)} password '{word(password)}'"
-    yield f"backend {name}"
+    for pool, servers in backend.pools.items():
+        yield f"backend {pool}"
+        yield from _options(backend, settings)
+        if backend.canary and pool != name:
+            yield from _canary_headers(backend, backend.canary.version)
+        for server in servers:
+            yield f" server {server_name(server)} {server_arguments(backend, server)}"
+
+
+def _options(backend: Backend, settings: Settings) -> Iterator[str]:
+    route, name = backend.route, word(backend.name)
     yield f" description {word(route.address)} {word(route.protocol)}"
     yield f" timeout server {route.idle_timeout:d}s"
     yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
@@ -242,12 +294,27 @@ def _backend(backend: Backend, settings: Settings) -> Iterator[str]:
         yield f" http-request replace-path '^{prefix}/*(.*)' '/\\1'"
         yield f" http-request set-header X-Forwarded-Prefix {route.path}"
     if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
-        cookie = f"swarmpy-{name.rpartition(':')[2]}"
-        secure = " secure" if route.tls != OFF and route.https_redirect else ""
-        yield f" cookie {cookie} insert indirect nocache dynamic httponly{secure}"
+        secure = " secure" if _https_only(route) else ""
+        yield f" cookie {_cookie(backend)} insert indirect nocache dynamic httponly{secure}"
         yield f" dynamic-cookie-key {name}"
-    for server in backend.servers:
-        yield f" server {server_name(server)} {server_arguments(backend, server)}"
+
+
+def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
+    """Keep previews out of shared caches, and a sticky client on this canary."""
+    yield " http-response set-header Cache-Control no-store if { var(txn.version) -m str preview }"
+    if backend.route.sticky:
+        secure = "; Secure" if _https_only(backend.route) else ""
+        cookie = f"{_cookie(backend)}-canary={version:d}; path=/; HttpOnly{secure}"
+        for header in (f"Set-Cookie '{cookie}'", "Cache-Control private"):
+            yield f" http-response add-header {header} if {{ var(txn.version) -m str share }}"
+
+
+def _cookie(backend: Backend) -> str:
+    return f"swarmpy-{word(backend.name).rpartition(':')[2]}"
+
+
+def _https_only(route: Route) -> bool:
+    return route.tls != OFF and route.https_redirect
 
 
 def _redirects(route: Route, settings: Settings) -> Iterator[str]:

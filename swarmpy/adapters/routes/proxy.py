@@ -1,8 +1,8 @@
 """The `Proxy` port on HAProxy.
 
-Servers change through the runtime API. Any other change is a reload, after which the old worker only finishes
-its requests. The files always hold the whole state, and the running process is compared with them, so a
-restarted daemon adopts it without a reload.
+Servers and canaries' shares change through the runtime API. Any other change is a reload, after which the old
+worker only finishes its requests. The files always hold the whole state, and the running process is compared
+with them, so a restarted daemon adopts it without a reload.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarmpy.adapters.routes import certificates, runtime
 from swarmpy.adapters.routes import config as files
 from swarmpy.adapters.routes.counters import RequestTotals
 from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.model.routes import AccessEntry, Backend, ProxyConfig, Server
+from swarmpy.model.routes import NO_REQUESTS, AccessEntry, Backend, ProxyConfig, Server
 from swarmpy.model.streams.traffic import Versions
 from swarmpy.ports.routes import ProxyError
 
@@ -157,19 +157,22 @@ class HAProxy:
             return
         self._synced = None
         wanted = {
-            (backend.name, files.server_name(server)): (backend, server)
-            for backend in config.backends for server in backend.servers
+            (pool, files.server_name(server)): (backend, server)
+            for backend in config.backends for pool, servers in backend.pools.items() for server in servers
         }  # fmt: skip
-        retired = {current: await self._set_servers(current, wanted)}
+        retired = {current: await self._set_servers(current, wanted, files.shares(config))}
         for pid in await self._workers():
             if pid != current:
                 retired[pid] = await self._sessions(pid) - wanted.keys()
         self._synced, self._retired = (config, current), retired
 
     async def _set_servers(
-        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]
+        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], shares: Mapping[str, int]
     ) -> set[runtime.ServerKey]:
-        """Give the current worker these servers, additions first. Return those that it still has besides."""
+        """Give the current worker these servers and shares. Return the servers that it still has besides.
+
+        Shares are set between additions and removals, so no request goes to a version without a server.
+        """
 
         async def run(*commands: str) -> list[str]:
             return await runtime.ask_worker(self._process.socket, pid, commands)
@@ -179,17 +182,29 @@ class HAProxy:
         for key, (backend, server) in wanted.items():
             if key not in present:
                 commands.append(f"add server {'/'.join(key)} {files.server_arguments(backend, server)}")
-                commands += [f"enable dynamic-cookie backend {backend.name}"] * backend.route.sticky
+                commands += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
             if not present.get(key):
                 commands.append(f"enable server {'/'.join(key)}")
+        commands += await self._share_commands(pid, shares)
         for key in sorted(present.keys() - wanted.keys()):
             commands += [f"{verb} server {'/'.join(map(files.word, key))}" for verb in ("disable", "del")]
         if commands:
             replies = await run(*commands)
             present = runtime.parse_servers(await run("show servers state"))
-            if {key for key, enabled in present.items() if enabled} != wanted.keys():
+            in_use = {key for key, enabled in present.items() if enabled}
+            if in_use != wanted.keys() or await self._share_commands(pid, shares):
                 raise ProxyError(f"HAProxy did not accept a change of servers: {' '.join(replies)[:300]}")
         return present.keys() - wanted.keys()
+
+    async def _share_commands(self, pid: int, shares: Mapping[str, int]) -> list[str]:
+        """Return the commands that set `shares`. After a refused reload, a worker may have others too."""
+        path = self._process.directory / files.SHARES_FILE
+        lines = await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"])
+        return [
+            f"set map {path} {files.word(name)} {wanted:d}"
+            for name, share in runtime.parse_shares(lines).items()
+            if share != (wanted := shares.get(name, NO_REQUESTS))
+        ]
 
     async def _sessions(self, pid: int) -> set[runtime.ServerKey]:
         return runtime.parse_sessions(await runtime.ask_worker(self._process.socket, pid, ["show sess"]))

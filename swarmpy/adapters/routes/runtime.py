@@ -75,6 +75,12 @@ def parse_servers(lines: Sequence[str]) -> dict[ServerKey, bool]:
     return {(match[1], match[2]): match[3] == "0" for match in matches if match}
 
 
+def parse_shares(lines: Sequence[str]) -> dict[str, int]:
+    """Parse `show map` into the canaries' shares by backend."""
+    matches = (re.fullmatch(r"0x\S+ (\S+:\S+) (-?\d{1,3})", line, re.ASCII) for line in lines)
+    return {match[1]: int(match[2]) for match in matches if match}
+
+
 def parse_sessions(lines: Sequence[str]) -> set[ServerKey]:
     """Parse `show sess` into the servers that have a request in progress."""
     matches = (re.search(r" be=(\S+:\S+) srv=(\S+\.\d+) ", line) for line in lines)

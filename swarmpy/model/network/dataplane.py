@@ -67,10 +67,16 @@ class ObservedLink:
 
 @dataclass(frozen=True, slots=True, order=True)
 class VirtualService:
-    """A VIP and its backends, for all protocols and ports. IPv4 and IPv6 have separate entries."""
+    """A VIP and its backends, for all protocols and ports. IPv4 and IPv6 have separate entries.
+
+    `canaries` are those of the `backends`, never all, that together get `percent` (1 to 99) of the new
+    connections.
+    """
 
     vip: str
     backends: tuple[str, ...]
+    canaries: tuple[str, ...] = ()
+    percent: int = 0
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -79,7 +85,7 @@ class MeshPort:
 
     New connections are distributed round-robin to port `target` of the `backends` of the same IP version.
     `snat` rewrites their source to this node's ingress address. `elsewhere` lists (backend, port) for
-    backends that do not use `target`.
+    backends that do not use `target`. `canaries` and `percent` are as in `VirtualService`.
     """
 
     protocol: str
@@ -88,6 +94,8 @@ class MeshPort:
     backends: tuple[str, ...]
     snat: bool = False
     elsewhere: tuple[tuple[str, int], ...] = ()
+    canaries: tuple[str, ...] = ()
+    percent: int = 0
 
     def backend_ports(self) -> dict[str, int]:
         """Return the target port of each backend."""

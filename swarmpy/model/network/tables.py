@@ -45,6 +45,17 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """
     route_ports: tuple[tuple[int, int], ...] = ()
     """(a route's port, this task's port) where they differ: for the default port 0, and during an update."""
+    canary: bool = False
+    """Whether it is a canary task that is ready for its share of the traffic. It is also `serving` only while
+    no stable task is, so DNS and nodes from before 0.3.0 leave it out.
+    """
+
+
+class CanaryShare(msgspec.Struct, frozen=True, gc=False):
+    """A service's running canary, named by its spec version, and its share of the traffic."""
+
+    version: int
+    percent: int
 
 
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -57,6 +68,7 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Virtual IPs; empty in dnsrr mode."""
     routes: str = ""
     """Its routes that are in effect, in the syntax of their label. Ingress network only."""
+    canary: CanaryShare | None = None
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -185,6 +197,17 @@ def digest(table: NetworkTable) -> str:
     versions.
     """
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
+
+
+def before_routes(table: NetworkTable) -> NetworkTable:
+    """Return what a node from before 0.3.0 keeps of `table`."""
+    replace = msgspec.structs.replace
+    return replace(
+        table,
+        endpoints=tuple(replace(one, route_ports=(), canary=False) for one in table.endpoints),
+        services=tuple(replace(one, routes="", canary=None) for one in table.services),
+        routing=None,
+    )
 
 
 def derive_mac(*parts: str) -> str:

@@ -13,6 +13,7 @@ from swarmpy.model.network import addressing
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import (
     ESP_OVERHEAD,
+    CanaryShare,
     Endpoint,
     IngressNode,
     NetworkTable,
@@ -168,7 +169,7 @@ def _network_mtu(network: Network, nodes: list[Node]) -> int:
 def _build_endpoints(
     state: ClusterState, network: Network, tasks: list[Task], *, ipv6: bool
 ) -> tuple[Endpoint, ...]:
-    serving = serving_tasks(state, tasks)
+    serving, canaries = _split_tasks(state, tasks)
     target_overrides: dict[tuple[str, str], tuple[tuple[str, int, int], ...]] = {}
     endpoints: list[Endpoint] = []
     for task in tasks:
@@ -182,20 +183,24 @@ def _build_endpoints(
             target_overrides[group_key] = (
                 target_ports.target_overrides(task.endpoint, service.ports) if service else ()
             )
+        ready = task.id in serving or task.id in canaries
+        # All tasks may have the same configured hostname, by which clients would then reach the canary.
+        unnamed = task.is_canary and task.id not in serving and task.view.container.hostname
         endpoints.append(
             Endpoint(
                 id=task.id,
                 name=task.name,
                 service_id=task.service_id,
                 node_id=task.node_id,
-                hostname=_task_hostname(state, task, node),
+                hostname="" if unnamed else _task_hostname(state, task, node),
                 slot=str(task.slot or task.node_id),
                 vtep=node.vtep,
                 mac=derive_mac(task.id, network.id),
                 addresses=_reachable_addresses(network, node, attachment.addresses, ipv6=ipv6),
                 aliases=attachment.aliases,
                 serving=task.id in serving,
-                targets=target_overrides.get(group_key, ()) if task.id in serving else (),
+                targets=target_overrides.get(group_key, ()) if ready else (),
+                canary=task.id in canaries,
             )
         )
     endpoints += _standalone_endpoints(state, network)
@@ -252,6 +257,27 @@ def _standalone_endpoints(state: ClusterState, network: Network) -> Iterable[End
         )
 
 
+def _split_tasks(state: ClusterState, tasks: list[Task]) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the IDs of the endpoints that are `serving`, and of those that are a `canary`.
+
+    A canary stands in for a stable version that has no ready task, unless its share is 0.
+    """
+    shares = {
+        task.id: canary.percent
+        for task in tasks
+        if task.is_canary
+        and (service := state.services.get(task.service_id))
+        and (canary := service.active_canary)
+        and canary.includes(task)
+    }
+    if not shares:
+        return serving_tasks(state, tasks), frozenset()
+    ready = serving_tasks(state, [task for task in tasks if shares.get(task.id) != 0])
+    stable = {task.service_id for task in tasks if task.id in ready and task.id not in shares}
+    held_back = {task.id for task in tasks if task.id in shares and task.service_id in stable}
+    return ready - held_back, serving_tasks(state, tasks).intersection(shares)
+
+
 def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> frozenset[str]:
     """Return the IDs of the tasks that should receive traffic: running, desired running, on a healthy node.
 
@@ -299,6 +325,7 @@ def _build_services(state: ClusterState, network: Network, tasks: list[Task]) ->
 
 def _service_entry(service: Service, network: Network) -> ServiceEntry:
     attached = [item for item in service.view.task_template.networks if item.target == network.id]
+    canary = service.active_canary
     return ServiceEntry(
         id=service.id,
         name=service.name,
@@ -306,6 +333,7 @@ def _service_entry(service: Service, network: Network) -> ServiceEntry:
         vips=tuple(
             addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
         ),
+        canary=CanaryShare(canary.spec_version, canary.percent) if canary else None,
     )
 
 

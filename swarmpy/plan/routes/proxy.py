@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
-from swarmpy.model.network.tables import Endpoint, NetworkTable
-from swarmpy.model.routes import Backend, Certificates, ProxyConfig, Server
+from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
+from swarmpy.model.routes import Backend, CanaryServers, Certificates, ProxyConfig, Server
 
 
 def proxy_config(table: NetworkTable, certificates: Certificates | None) -> ProxyConfig:
@@ -16,15 +16,21 @@ def proxy_config(table: NetworkTable, certificates: Certificates | None) -> Prox
     Requests go to the tasks' own addresses: a pooled connection to a VIP would stay on a draining task.
     """
     assert table.routing is not None, "the table must have routes"
-    serving: dict[str, list[Endpoint]] = {}
+    ready: dict[tuple[str, bool], list[Endpoint]] = {}
     for endpoint in table.endpoints:
-        if endpoint.serving:
-            serving.setdefault(endpoint.service_id, []).append(endpoint)
-    backends = (
-        Backend(
-            backend_name(service.name, route), service.name, route,
-            tuple(_servers(route, serving.get(service.id, ()))),
+        if endpoint.serving or endpoint.canary:
+            ready.setdefault((endpoint.service_id, endpoint.canary), []).append(endpoint)
+
+    def backend(service: ServiceEntry, route: Route) -> Backend:
+        stable, canaries = (
+            tuple(_servers(route, ready.get((service.id, side), ()))) for side in (False, True)
         )
+        share = None if route.redirect else service.canary
+        canary = CanaryServers(share.version, share.percent, canaries) if share else None
+        return Backend(backend_name(service.name, route), service.name, route, stable, canary)
+
+    backends = (
+        backend(service, route)
         for service in table.services if service.routes
         for route in routes_of({LABEL: service.routes})
     )  # fmt: skip

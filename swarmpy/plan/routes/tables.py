@@ -24,7 +24,7 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         entries[key] = replace(entry, routes=format_routes(own))
     endpoints = (
         replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))
-        if one.serving and one.service_id in routes
+        if (one.serving or one.canary) and one.service_id in routes
         else one
         for one in table.endpoints
     )
@@ -38,15 +38,18 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
 
 def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:
     """Return `Endpoint.route_ports`. If an update changes a route's port along with the tasks, those that it
-    has yet to replace still listen on the old one. A port of 0 means that the task cannot serve the route.
+    has yet to replace still listen on the old one, and a canary already listens on the new one. A port of 0
+    means that the task cannot serve the route.
     """
     exposed = task.status.exposed_ports
     outdated = service.previous_spec and task.spec_version != service.spec_version
-    previous: dict[str, int] = {}
-    if outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
-        previous = {route.address: route.port for route in service_view(service.previous_spec).routes}
+    own: dict[str, int] = {}
+    if (canary := service.active_canary) and canary.includes(task):
+        own = {route.address: route.port for route in service_view(canary.spec).routes}
+    elif outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
+        own = {route.address: route.port for route in service_view(service.previous_spec).routes}
     ports = {
-        route.port: previous.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
+        route.port: own.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
         for route in service.view.routes
     }
     return tuple(sorted(pair for pair in ports.items() if pair[0] != pair[1]))

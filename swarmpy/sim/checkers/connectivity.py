@@ -78,6 +78,7 @@ class ConnectivityChecker(Checker):
             container = self.checker.container_of(task.id, machine)
             if (
                 machine is None
+                or task.is_canary  # DNS omits it, and its share may be 0
                 or container is None
                 or container.state != "running"
                 or not self.checker.is_stable(machine)

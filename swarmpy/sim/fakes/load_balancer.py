@@ -14,7 +14,7 @@ from typing import Any
 
 from swarmpy.model import codec
 from swarmpy.model.network.dataplane import HostBinding
-from swarmpy.ports import MeshTable, NetworkError, SandboxTable
+from swarmpy.ports import MeshPort, MeshTable, NetworkError, SandboxTable, VirtualService
 from swarmpy.sim.fakes.calls import KernelSubsystem
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -61,7 +61,7 @@ class Netfilter(KernelSubsystem):
             return None
         for service in entry.table.services:
             if service.vip == vip:
-                return self._next_backend(sandbox, vip, service.backends)
+                return self._next_backend(sandbox, vip, service.backends, service)
         return None
 
     def pick_ingress_backend(
@@ -79,7 +79,7 @@ class Netfilter(KernelSubsystem):
         for item in self.mesh.table.ports:
             if (item.protocol, item.published) == (protocol, port):
                 backends = tuple(backend for backend in item.backends if (":" in backend) == ipv6)
-                return self._next_backend("", (protocol, port, ipv6), backends)
+                return self._next_backend("", (protocol, port, ipv6), backends, item)
         return ""
 
     def target_port(self, protocol: str, port: int, backend: str) -> int:
@@ -102,10 +102,20 @@ class Netfilter(KernelSubsystem):
             address for route in routes for address in (route.address, route.address6) if address
         )
 
-    def _next_backend(self, sandbox: str, key: object, backends: tuple[str, ...]) -> str:
+    def _next_backend(
+        self, sandbox: str, key: object, backends: tuple[str, ...], split: VirtualService | MeshPort
+    ) -> str:
+        if canaries := tuple(one for one in backends if one in split.canaries):
+            stable = tuple(one for one in backends if one not in canaries)
+            chosen = (self._turn(sandbox, (key, "share")) + 1) * split.percent % 100 < split.percent
+            key, backends = ((key, "canary"), canaries) if chosen or not stable else (key, stable)
+        position = self._turn(sandbox, key)
+        return backends[position % len(backends)] if backends else ""
+
+    def _turn(self, sandbox: str, key: object) -> int:
         position = self._round_robin.get((sandbox, key), 0)
         self._round_robin[sandbox, key] = position + 1
-        return backends[position % len(backends)] if backends else ""
+        return position
 
     # ------------------------------------------------------------ faults
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
 
 from swarmpy.model.routes import AccessEntry, Backend, Certificates, ProxyConfig
@@ -25,7 +26,7 @@ class SimProxy:
         self._in_progress: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
         self._totals: dict[str, Versions] = {}
-        self._turn = 0
+        self._turns = Counter[tuple[str, str]]()
 
     def in_use(self) -> bool:
         """See `ProxyHost.in_use`."""
@@ -48,7 +49,8 @@ class SimProxy:
 
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
-        servers = {server.task_id for backend in self._backends() for server in backend.servers}
+        pools = (pool for backend in self._backends() for pool in backend.pools.values())
+        servers = {server.task_id for pool in pools for server in pool}
         return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - servers
 
     async def counters(self) -> Mapping[str, Versions]:
@@ -80,14 +82,26 @@ class SimProxy:
         )
         return max(matching, key=lambda one: len(one.route.path), default=None)
 
-    async def request(self, host: str, path: str = "/", seconds: float = 0.0) -> AccessEntry:
+    def _pick(self, backend: Backend, *, preview: bool) -> tuple[str, bool]:
+        """Return the task for a request, or "", and whether it is a canary."""
+        share = backend.share
+        is_canary = share >= 0 and (preview or self._turn(backend, "share") * share % 100 < share)
+        servers = backend.canary.servers if backend.canary and is_canary else backend.servers
+        turn = self._turn(backend, "canary" if is_canary else "stable")
+        return servers[turn % len(servers)].task_id if servers else "", is_canary
+
+    def _turn(self, backend: Backend, kind: str) -> int:
+        self._turns[backend.name, kind] += 1
+        return self._turns[backend.name, kind]
+
+    async def request(
+        self, host: str, path: str = "/", seconds: float = 0.0, *, preview: bool = False
+    ) -> AccessEntry:
         """Serve a client's request that takes `seconds`. Raises ConnectionRefusedError without a process."""
         if self.config is None:
             raise ConnectionRefusedError
-        backend, self._turn = self._match(host, path), self._turn + 1
-        task_id = (
-            backend.servers[self._turn % len(backend.servers)].task_id if backend and backend.servers else ""
-        )
+        backend = self._match(host, path)
+        task_id, is_canary = self._pick(backend, preview=preview) if backend else ("", False)
         status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
         entry = AccessEntry(
             0, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
@@ -99,7 +113,8 @@ class SimProxy:
             self._in_progress.remove(entry)
         self._log.append(entry)
         if backend:
-            added = Versions(_counted(entry, seconds))
+            counts = _counted(entry, seconds)
+            added = Versions(canary=counts) if is_canary else Versions(stable=counts)
             self._totals[backend.service] = self._totals.get(backend.service, Versions()) + added
         return entry
 

@@ -9,6 +9,7 @@ import asyncio
 import re
 import socket
 import subprocess
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -32,7 +33,7 @@ from tests.contracts.netlab import Lab, call, udp_socket, without_syn_retransmit
 pytestmark = pytest.mark.root
 
 VIPS = ("10.50.0.2", "10.50.0.3", "fd50::2")
-vips = st.dictionaries(st.sampled_from(VIPS), st.sets(st.integers(1, 4)), max_size=3).map(
+vips = st.dictionaries(st.sampled_from(VIPS), st.lists(st.integers(1, 4), max_size=5), max_size=3).map(
     lambda found: {
         vip: tuple(f"fd50::1{item}" if ":" in vip else f"10.50.0.1{item}" for item in sorted(chosen))
         for vip, chosen in found.items()
@@ -45,15 +46,20 @@ class Kernel:
 
     def __init__(self) -> None:
         self.services: dict[int, dict[str, RealServer]] = {}
+        self.schedulers: dict[int, str] = {}
 
     def seen(self) -> dict[int, Service]:
-        return {mark: Service(dict(servers)) for mark, servers in self.services.items()}
+        return {
+            mark: Service(dict(servers), self.schedulers[mark]) for mark, servers in self.services.items()
+        }
 
     def do(self, step: Command, busy: int = 0) -> None:
         match step.kind:
             case CommandType.ADD_SERVICE:
                 assert step.mark not in self.services
-                self.services[step.mark] = {}
+                self.services[step.mark], self.schedulers[step.mark] = {}, step.scheduler
+            case CommandType.SET_SERVICE:
+                self.schedulers[step.mark] = step.scheduler
             case CommandType.REMOVE_SERVICE:
                 del self.services[step.mark]
             case CommandType.ADD_SERVER:
@@ -84,14 +90,14 @@ def test_any_table_sequence_converges(tables: list[dict[str, tuple[str, ...]]], 
                     assert both <= serving, "who stays serves all the time"
                     assert serving or not (before.get(mark) and backends), "never is there nobody"
         assert diff.active_backends(state.seen(), numbers) == {
-            vip: frozenset(one) for vip, one in wanted.items()
+            vip: Counter(one) for vip, one in wanted.items()
         }
         assert not list(diff.plan_commands(state.seen(), wanted, numbers, "place")), "nothing is left to do"
         live = [mark for vip, one in numbers.items() for mark in diff.marks_of(vip, one)]
         for step in diff.remove_drained(state.seen(), live):
             state.do(step)
         assert diff.active_backends(state.seen(), numbers) == {
-            vip: frozenset(one) for vip, one in wanted.items()
+            vip: Counter(one) for vip, one in wanted.items()
         }
         if not busy:
             assert set(state.services) == set(live), "what is idle does not stay"

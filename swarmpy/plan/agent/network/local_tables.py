@@ -5,8 +5,9 @@ Covers links, forwarding entries, sandbox load balancers and the routing mesh.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+from typing import NamedTuple
 
 import msgspec
 
@@ -107,12 +108,36 @@ def on_link_subnets(table: NetworkTable, addresses: Collection[str]) -> tuple[st
 # ---------------------------------------------------------------- load balancers
 
 
-def _backends(table: NetworkTable) -> dict[str, list[Endpoint]]:
+class _Backends(NamedTuple):
+    """The endpoints that get a service's new connections. Those that are not `serving` get `percent`."""
+
+    endpoints: Sequence[Endpoint] = ()
+    percent: int = 0
+
+    def split(self, addresses: Callable[[Endpoint], Iterable[str]]) -> _Split:
+        """Return the addresses, those among them that are weighted as canaries, and their share."""
+        stable = sorted(item for one in self.endpoints if one.serving for item in addresses(one))
+        canaries = sorted(item for one in self.endpoints if not one.serving for item in addresses(one))
+        if canaries and self.percent == 100:
+            return _Split(tuple(canaries))
+        if canaries and stable:
+            return _Split(tuple(sorted(stable + canaries)), tuple(canaries), self.percent)
+        return _Split(tuple(stable))
+
+
+class _Split(NamedTuple):
+    backends: tuple[str, ...]
+    canaries: tuple[str, ...] = ()
+    percent: int = 0
+
+
+def _backends(table: NetworkTable) -> dict[str, _Backends]:
+    shares = {entry.id: entry.canary.percent for entry in table.services if entry.canary}
     found: dict[str, list[Endpoint]] = {}
     for endpoint in table.endpoints:
-        if endpoint.serving:
+        if endpoint.serving or (endpoint.canary and shares.get(endpoint.service_id)):
             found.setdefault(endpoint.service_id, []).append(endpoint)
-    return found
+    return {key: _Backends(endpoints, shares.get(key, 0)) for key, endpoints in found.items()}
 
 
 def _same_family(address: str, others: Iterable[str]) -> tuple[str, ...]:
@@ -123,10 +148,8 @@ def _services(table: NetworkTable) -> tuple[VirtualService, ...]:
     backends = _backends(table)
 
     def virtual_service(entry: ServiceEntry, vip: str) -> VirtualService:
-        serving = backends.get(entry.id, ())
-        return VirtualService(
-            vip, tuple(sorted(item for endpoint in serving for item in _same_family(vip, endpoint.addresses)))
-        )
+        found = backends.get(entry.id, _Backends())
+        return VirtualService(vip, *found.split(lambda one: _same_family(vip, one.addresses)))
 
     return tuple(virtual_service(entry, vip) for entry in table.services for vip in entry.vips)
 
@@ -213,8 +236,8 @@ class SandboxTables:
         cache_key = id(current.services), id(desired.services)  # many containers share these tuples
         if cache_key not in self._suffices_cache:
             self._suffices_cache[cache_key] = _reaches_all(
-                {service.vip: service.backends for service in current.services},
-                {service.vip: service.backends for service in desired.services},
+                {(one.vip, one.canaries, one.percent): one.backends for one in current.services},
+                {(one.vip, one.canaries, one.percent): one.backends for one in desired.services},
             )
         return self._suffices_cache[cache_key]
 
@@ -256,7 +279,10 @@ def desired_mesh(
         network_id=table.id,
         addresses=node.addresses,
         ports=tuple(
-            sorted(_mesh_port(port, backends.get(port.service_id, []), node_id, ipv6=ipv6) for port in ports)
+            sorted(
+                _mesh_port(port, backends.get(port.service_id, _Backends()), node_id, ipv6=ipv6)
+                for port in ports
+            )
         ),
         hosts=tuple(sorted((port.protocol, port.published, port.host) for port in ports)),
     )
@@ -269,20 +295,23 @@ def _proxy_ports(table: NetworkTable) -> list[PublishedPort]:
     return [PublishedPort(service_id="-", protocol="tcp", published=one, target=one) for one in numbers]
 
 
-def _mesh_port(port: PublishedPort, serving: list[Endpoint], node_id: str, *, ipv6: bool) -> MeshPort:
-    addresses: list[str] = []
-    target_overrides: list[tuple[str, int]] = []
-    for item in serving:
+def _mesh_port(port: PublishedPort, backends: _Backends, node_id: str, *, ipv6: bool) -> MeshPort:
+    target_overrides: dict[str, int] = {}
+
+    def addresses(item: Endpoint) -> list[str]:
         target = _target_port(port, item) if item.targets else port.target
         if not target or (port.source == "local" and item.node_id != node_id):
-            continue
+            return []
         usable = [address for address in item.addresses if ipv6 or ":" not in address]
-        addresses += usable
         if target != port.target:
-            target_overrides += ((address, target) for address in usable)
+            target_overrides.update(dict.fromkeys(usable, target))
+        return usable
+
+    split = backends.split(addresses)
+    elsewhere = tuple((one, target_overrides[one]) for one in split.backends if one in target_overrides)
     return MeshPort(
-        port.protocol, port.published, port.target, tuple(sorted(addresses)), port.source == "snat",
-        tuple(sorted(target_overrides)),
+        port.protocol, port.published, port.target, split.backends, port.source == "snat", elsewhere,
+        split.canaries, split.percent,
     )  # fmt: skip
 
 

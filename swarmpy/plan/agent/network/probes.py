@@ -213,17 +213,21 @@ def _is_healthy(peer: Peer, interval: float, at: float) -> bool:
 def exclude_lost_peers(table: NetworkTable, lost: frozenset[str]) -> NetworkTable:
     """Return `table` with the endpoints on lost peers marked as not serving.
 
-    A service whose backends are all on lost peers keeps them, because they might still respond.
+    A service whose backends are all on lost peers keeps them, because they might still respond, unless it has
+    a reachable canary with a share of the traffic.
     """
-    if not any(endpoint.serving and endpoint.vtep in lost for endpoint in table.endpoints):
+    if not any((one.serving or one.canary) and one.vtep in lost for one in table.endpoints):
         return table
-    alive = {
-        endpoint.service_id for endpoint in table.endpoints if endpoint.serving and endpoint.vtep not in lost
-    }
+    reachable = [one for one in table.endpoints if one.vtep not in lost]
+    sharing = {entry.id for entry in table.services if entry.canary and entry.canary.percent}
+    alive = {one.service_id for one in reachable if one.serving}
+    only_canary = {one.service_id for one in reachable if one.canary and one.service_id in sharing} - alive
 
     def mask(one: Endpoint) -> Endpoint:
-        excluded = one.serving and one.vtep in lost and one.service_id in alive
-        return replace(one, serving=False) if excluded else one
+        if one.vtep not in lost:
+            return replace(one, serving=True) if one.canary and one.service_id in only_canary else one
+        excluded = one.service_id in alive or one.service_id in only_canary
+        return replace(one, serving=False, canary=False) if excluded else one
 
     return replace(table, endpoints=tuple(mask(endpoint) for endpoint in table.endpoints))
 
