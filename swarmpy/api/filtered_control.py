@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, cast
 
 from swarmpy.model.errors import PermissionDenied
-from swarmpy.model.objects import Task, User
+from swarmpy.model.objects import Node, Task, User
 from swarmpy.model.streams.traffic import Traffic
 from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.access.view import View
+from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane, ManagersView
 from swarmpy.state.snapshot import ClusterState
 
-PASSED_ON = frozenset({"explain", "logs", "managers", "network_sync_status", "open_stream", "submit"})
+PASSED_ON = frozenset({"logs", "managers", "network_sync_status", "open_stream", "submit"})
 """The methods that act only on what their caller has found in the state, or that the leader checks."""
 
 
@@ -39,6 +40,11 @@ class _FilteredControl:
 
     async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:
         return self._view.of(await self._control.wait_changed(since, timeout=timeout))
+
+    def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
+        if not isinstance(references.find_any(state, reference), Node):  # its placement depends on all tasks
+            state = self._view.with_neighbours(state)
+        return self._control.explain(state, reference, now)
 
     async def usage(self, _state: ClusterState, tasks: Iterable[Task]) -> Usage:
         return await self._control.usage(await self._control.wait_changed(-1), tasks)

@@ -79,6 +79,12 @@ def _own_file(state: ClusterState, user: User, command: c.UpdateFile | c.ReviseF
     if (item := state.table(kind).get(command.id)) is None:
         return
     _check_own(user, command.kind, latest := state.named(kind, item.name))
+    if latest and command.kind == "secret" and isinstance(command, c.ReviseFile):
+        others = (spec for one in Owner(state, stack_of(latest)).other_services for spec in specs_of(one))
+        if latest.data != command.data and any(
+            route.secret == item.name for spec in others for route in spec.routes
+        ):
+            raise PermissionDenied("a route of another stack uses it too, so only an admin can change it")
     if latest and not isinstance(command, c.RemoveFile) and command.spec:
         if (spec := file_view(command.spec)).labels.get(STACK_LABEL) != stack_of(latest):
             raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can change the stack of an object")

@@ -11,19 +11,28 @@ from collections.abc import Callable, Iterable
 from functools import cached_property, lru_cache
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.model.objects import Config, Image, ReleaseSpec, Service, Task, User
+from swarmpy.model.lifecycle import holds_resources
+from swarmpy.model.objects import Cluster, Config, Image, ReleaseSpec, Service, Task, TaskStatus, User
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.ownership import owners, specs_of, stack_of
 from swarmpy.plan.volumes.mounts import STACK_LABEL
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState, build_indexes
 from swarmpy.state.table import Table
 
+CLUSTER_FIELDS = (
+    *("id", "version", "created_at", "updated_at", "spec", "root_cert", "root_rotation", "feature_level"),
+    *("address_pools", "subnet_size", "data_path_port", "volume_affinity", "disk_threshold", "log_rotation"),
+    *("acme", "internal_ca"),
+)
+"""The fields of the cluster object that reports need. All others have their defaults in a view."""
 _PASSWORD_HASH = re.compile(r"(basic-auth *= *[^:,;\n]*:)[^,;\n]*")
 _NO_HASH = f"$6$hidden${'.' * 86}"
 """Takes the place of a route's password hash. The route must stay valid to be listed."""
@@ -149,6 +158,15 @@ def _redacted(item: Any) -> Any:
     return item
 
 
+def _anonymous(task: Task, number: int) -> Task:
+    resources = compact_json({"Resources": msgspec.to_builtins(task.view.resources)})
+    return Task(
+        id=f"(hidden {number})", service_id="", service_name="(another stack)", node_id=task.node_id,
+        template=resources, endpoint=task.endpoint, desired=task.desired, generic=task.generic,
+        status=TaskStatus(state=task.status.state),
+    )  # fmt: skip
+
+
 class View:
     """One user's view. It keeps the last result, and an object that has not changed keeps its identity."""
 
@@ -163,6 +181,12 @@ class View:
             self._last = state, self._build(state)
         return self._last[1]
 
+    def with_neighbours(self, view: ClusterState) -> ClusterState:
+        """Add what the hidden tasks reserve on their nodes, and nothing that identifies them."""
+        tasks = self._last[0].tasks.rows.values() if self._last else ()
+        hidden = (task for task in tasks if task.id not in view.tasks and holds_resources(task.status.state))
+        return view.with_changes(Put(_anonymous(task, number)) for number, task in enumerate(hidden))
+
     def _build(self, state: ClusterState) -> ClusterState:
         seen, earlier, self._redacted = Visibility(state, self._user), self._redacted, {}
         tables: dict[str, Any] = {}
@@ -173,7 +197,7 @@ class View:
             ):
                 rows[item.id] = item if self._user.role == "deployer" else self._redact(earlier, name, item)
             tables[kind.table] = Table(rows)
-        cluster = state.cluster and replace(state.cluster, worker_token="", manager_token="", unlock_key="")
+        cluster = state.cluster and Cluster(**{key: getattr(state.cluster, key) for key in CLUSTER_FIELDS})
         return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)
 
     def _redact(self, earlier: dict[tuple[str, str], tuple[Any, Any]], kind: str, item: Any) -> Any:

@@ -202,6 +202,14 @@ async def test_a_revision_reaches_no_service_that_the_deployer_cannot_change(
     assert team.state is before
 
 
+async def test_a_revision_does_not_replace_the_certificate_of_another_stack(team: Team) -> None:
+    accepted(await team.ci.call("POST", "/secrets/create", named("shop_tls", Data="eA==")))
+    api = team.state.service_named("billing_api")
+    team.admin.control.evolve([Put(replace(api, spec=api.spec.replace("tls=off", "tls=secret:shop_tls")))])
+    revision = await team.ci.call("POST", "/swarmpy/v1/secrets/shop_tls/revisions", {"Data": "eQ=="})
+    refused(revision, "a route of another stack")
+
+
 async def test_names_on_a_shared_network(team: Team) -> None:
     def attached(*aliases: str) -> dict[str, Any]:
         return task(Networks=[{"Target": "billing_net", "Aliases": aliases}])

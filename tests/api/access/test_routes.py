@@ -8,12 +8,14 @@ import re
 from collections.abc import AsyncIterator
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from yarl import URL
 
 from swarmpy.api.access.routes import RULES
 from swarmpy.plan.access.roles import actions_of
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.ports import RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
 from swarmpy.state.changes import Put
@@ -50,6 +52,7 @@ async def shop(team: Team, monkeypatch: pytest.MonkeyPatch) -> Team:
             for one in team.state.tasks
         ]
     )
+    monkeypatch.setattr(team.admin.control, "explain", lambda *args: msgspec.to_builtins(explain(*args)))
     team.admin.clock.time = 4 * 10**18
     raft = RaftStatus(role=RaftRole.LEADER, term=1, leader="", members=(), commit_index=1, applied_index=1)
     metrics = NodeMetrics(True, 0, 0, ManagerMetrics(raft, team.state, True, LeaderCounters()))
@@ -141,6 +144,15 @@ async def test_users_see_their_stacks(shop: Team, path: str) -> None:
 async def test_a_deployer_sees_its_values(shop: Team) -> None:
     assert VALUE in str(accepted(await shop.ci.call("GET", "/services/shop_web")))
     assert accepted(await shop.ci.call("GET", "/configs/shop_conf"))["Spec"]["Data"] == encoded(VALUE)
+
+
+async def test_explain_counts_what_other_stacks_reserve(shop: Team) -> None:
+    memory = task(Resources={"Reservations": {"MemoryBytes": 6 << 30}})
+    accepted(await create(shop.admin, "billing_big", memory, {"Mode": {"Global": {}}}))
+    accepted(await create(shop.ci, "shop_big", memory))
+    own, full = [await user.call("GET", "/swarmpy/v1/explain?ref=shop_big") for user in (shop.ci, shop.admin)]
+    assert own[1]["smallest_change"] == full[1]["smallest_change"] != ""
+    assert "billing" not in str(own)
 
 
 async def test_streams_are_filtered_as_they_go(team: Team) -> None:
