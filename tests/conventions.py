@@ -15,7 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
-REAL_CLOCK_PACKAGES = ("adapters", "lab", "cli", "api", "sim")
+REAL_CLOCK_PACKAGES = ("adapters", "lab", "cli", "client", "api", "sim")
 """Packages that may use the real clock and randomness, and the simulator, which provides its own."""
 BANNED_CALLS = re.compile(
     r"\b(time\.time|time\.time_ns|time\.monotonic|random\.(?!Random\b)\w+|uuid\.uuid4|datetime\.now|datetime\.utcnow)\("

@@ -24,6 +24,7 @@ ON_DEMAND = {
     "prometheus_client",
     "pyroute2",
     "swarmpy.adapters.routes.proxy",
+    "swarmpy.api.users.listener",
     "swarmpy.compose",
     "swarmpy.lab",
     "swarmpy.model.labels.routes",

@@ -27,6 +27,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 UNAUDITED_PATHS = frozenset(
     {
         "/swarmpy/v1/progress",
+        "/swarmpy/v1/images/missing",
         "/containers/create",
         "/networks/{id}/connect",
         "/networks/{id}/disconnect",

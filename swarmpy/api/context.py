@@ -136,6 +136,8 @@ class ApiContext:
                 400,
                 f"invalid {REQUEST_ID_HEADER} header: at most {MAX_REQUEST_ID_LENGTH} printable characters",
             )
+        if client_id and (user := current_user.get()) is not None:  # it must not find another's result
+            return f"{user.id}/{client_id}"
         return client_id or self.new_id()
 
 

@@ -52,6 +52,9 @@ from swarmpy.api.stacks.handlers import StacksApi
 from swarmpy.api.stacks.releases import ReleasesApi
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.api.task_access.extensions import TargetsApi
+from swarmpy.api.users.handlers import UsersApi
+from swarmpy.api.users.settings import Backend, ListenerSettings
+from swarmpy.api.users.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 from swarmpy.ports.images import ImagePorts
@@ -96,6 +99,7 @@ class ApiServer:
         state_dir: Path | None = None,
         images: ImagePorts | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
+        listener: ListenerSettings | None = None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
@@ -103,6 +107,9 @@ class ApiServer:
             local, self._engine, clock, entropy, self._events.watch, state_dir, images=images, restic=restic
         )
         self.metrics = MetricsApi(local)
+        self._remote = RemoteContainers(self._context)
+        backend = Backend(lambda request: self.routes.serve(request), self._remote.claims)  # noqa: PLW0108  set by `start`
+        self._listener = ListenerSupervisor(self._context, backend, listener or ListenerSettings())
         self._http: web.Server | None = None
         self._read_only: web.Server | None = None
         self._connection_router: ConnectionRouter | None = None
@@ -117,7 +124,7 @@ class ApiServer:
         path = Path(socket_path)
         _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
-        routes, remote = self._routes(), RemoteContainers(self._context)
+        routes, remote = self._routes(), self._remote
         self.routes = Router(
             self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes())
         )
@@ -148,7 +155,8 @@ class ApiServer:
         self.watch_events()
 
     def watch_events(self) -> None:
-        """Start keeping the cluster's events if this node is a manager, so that `since` finds them."""
+        """On a manager, keep the cluster's events, so that `since` finds them, and run the TLS listener."""
+        self._listener.follow()
         if self._context.local.control is not None:
             self._events.watch(self._context.local.control)
 
@@ -168,6 +176,7 @@ class ApiServer:
             self._path.unlink(missing_ok=True)
             self._path = None
         await self._events.close()
+        await self._listener.stop()
         if self._connection_router is not None:
             await self._connection_router.close()
             self._connection_router = None
@@ -187,6 +196,7 @@ class ApiServer:
             CaApi(context),
             CertificatesApi(context),
             RoutesApi(context),
+            UsersApi(context, self._listener),
             NodesApi(context),
             ServicesApi(context),
             NetworksApi(context),

@@ -1,18 +1,22 @@
-"""HTTP client for the daemon, on this machine or over ssh: a connection per request, and streaming."""
+"""HTTP client for the daemon, on this machine, over ssh or over TLS: requests, uploads and streams."""
 
 from __future__ import annotations
 
 import json
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
+from swarmpy.client import contexts
 from swarmpy.client.errors import CommandError, DaemonUnreachableError, rewrite_docker_commands
 from swarmpy.client.http1 import ProtocolError, Response, send_request
+
+if TYPE_CHECKING:
+    from swarmpy.client.tcp import Managers
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
@@ -31,13 +35,25 @@ class ApiError(CommandError):
 
 
 def resolve_host(flag: str) -> str:
-    """Return the daemon address from `flag`, SWARMPY_HOST or the default, in that order."""
-    return flag or os.environ.get("SWARMPY_HOST", "") or DEFAULT_HOST
+    """Return the daemon address from `flag`, SWARMPY_HOST, the context or the default, in that order."""
+    if host := flag or os.environ.get("SWARMPY_HOST", ""):
+        return host
+    return context.host if (context := contexts.selected()) else DEFAULT_HOST
+
+
+def is_ssh(host: str) -> bool:
+    """Return whether the -H value `host`, or else its default, names a daemon that is reached over ssh."""
+    return resolve_host(host).startswith("ssh://")
+
+
+def is_tcp(host: str) -> bool:
+    """Like `is_ssh`, for the managers' TLS listener."""
+    return resolve_host(host).startswith("tcp://")
 
 
 def is_remote(host: str) -> bool:
-    """Return whether the -H value `host`, or else SWARMPY_HOST, names a daemon that is reached over ssh."""
-    return resolve_host(host).startswith("ssh://")
+    """Like `is_ssh`, for either way to reach another machine."""
+    return resolve_host(host).startswith(("ssh://", "tcp://"))
 
 
 def socket_path(host: str) -> str:
@@ -47,20 +63,20 @@ def socket_path(host: str) -> str:
         return host
     if scheme != "unix" or not path:
         raise CommandError(
-            f'invalid daemon address "{host}": swarmpy supports only unix sockets, here or through ssh; '
-            "use unix:///path/to/swarmpy.sock or ssh://[USER@]HOST[:PORT]"
+            f'invalid daemon address "{host}": use unix:///path/to/swarmpy.sock, ssh://[USER@]HOST[:PORT] or '
+            "tcp://HOST[:PORT]"
         )
     return path
 
 
-def _connector(host: str) -> Callable[[float], socket.socket]:
-    """Return a function that connects to `host` with a timeout. Raises CommandError for a bad address."""
-    if is_remote(host):
-        from swarmpy.client.ssh.address import parse_address
-        from swarmpy.client.ssh.tunnel import connect
+def check_host(host: str) -> None:
+    """Raise CommandError if `host` is not a daemon's address."""
+    if is_tcp(host):
+        from swarmpy.client.tcp import parse_addresses
 
-        return partial(connect, parse_address(host))
-    return partial(_connect_unix, socket_path(host))
+        parse_addresses(host)
+    else:
+        Client(host)
 
 
 def _connect_unix(path: str, timeout: float) -> socket.socket:
@@ -80,7 +96,22 @@ class Client:
     def __init__(self, host: str = "", *, timeout: float | None = None) -> None:
         self.host = resolve_host(host)
         self._timeout = timeout or REQUEST_TIMEOUT
-        self._connect = _connector(self.host)
+        self._managers: Managers | None = None
+        self._connect = self._connector()
+
+    def _connector(self) -> Callable[[float], socket.socket]:
+        """Return a function that connects with a timeout. Raises CommandError for a bad address or token."""
+        if is_tcp(self.host):
+            from swarmpy.client.tcp import managers_at
+
+            self._managers = managers_at(self.host)
+            return self._managers.connect
+        if is_ssh(self.host):
+            from swarmpy.client.ssh.address import parse_address
+            from swarmpy.client.ssh.tunnel import connect
+
+            return partial(connect, parse_address(self.host))
+        return partial(_connect_unix, socket_path(self.host))
 
     def open_socket(self) -> socket.socket:
         """Return a new blocking connection to the daemon, which the caller owns. Raises CommandError."""
@@ -123,7 +154,7 @@ class Client:
         with self._request(method, path, query, headers, content) as response:
             data = response.read()
         if response.status >= 400:
-            raise ApiError(response.status, _error_message(data, response), _error_details(data))
+            raise ApiError(response.status, response.error_message(data), _error_details(data))
         if not data.strip():
             return None
         try:
@@ -143,6 +174,17 @@ class Client:
         headers: dict[str, str] | None = None,
     ) -> Any:
         """POST a body of any length without a timeout, and return the decoded JSON. Raises as `call` does."""
+        return json.loads(b"".join(self.upload_stream(path, query, chunks, content_type, headers)))
+
+    def upload_stream(
+        self,
+        path: str,
+        query: dict[str, str],
+        chunks: Iterator[bytes],
+        content_type: str,
+        headers: dict[str, str] | None = None,
+    ) -> Iterator[bytes]:
+        """Like `upload`, but yield the chunks of the response as they arrive."""
         self.ping()
         headers = {"Content-Type": content_type, **(headers or {})}
         with self.open_socket() as sock, sock.makefile("rb") as source:
@@ -150,12 +192,11 @@ class Client:
                 with suppress(ConnectionError):  # the daemon rejected the request early: read its reason
                     send_request(sock, "POST", f"{path}?{urlencode(query)}", headers, chunks)
                 response = Response(source, "POST")
-                data = response.read()
+                if response.status >= 400:
+                    raise ApiError(response.status, response.error_message(response.read()))
+                yield from response.chunks()
             except (ConnectionError, ProtocolError) as error:  # other errors come from `chunks`
                 raise self._lost(error) from None
-        if response.status >= 400:
-            raise ApiError(response.status, _error_message(data, response))
-        return json.loads(data)
 
     def stream(
         self,
@@ -169,7 +210,7 @@ class Client:
         """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
         with self._request(method, path, query, headers, keep_timeout=keep_timeout) as response:
             if response.status >= 400:
-                raise ApiError(response.status, _error_message(response.read(), response))
+                raise ApiError(response.status, response.error_message(response.read()))
             yield from response.chunks()
 
     @contextmanager
@@ -183,18 +224,25 @@ class Client:
         *,
         keep_timeout: bool = True,
     ) -> Iterator[Response]:
-        """Send a request on a new connection and yield its response. I/O errors become CommandError."""
+        """Send a request and yield its response. I/O errors become CommandError."""
         target = path + ("?" + urlencode(query) if query else "")
         response = None
         try:
-            with self._connect(self._timeout) as sock, sock.makefile("rb") as source:
-                send_request(sock, method, target, headers or {}, body)
-                response = Response(source, method)
+            exchange = self._managers.request if self._managers else self._exchange
+            with exchange(method, target, headers or {}, body, self._timeout) as (sock, response):
                 if not keep_timeout and response.status < 400:
                     sock.settimeout(None)
                 yield response
         except OSError as error:
             raise self._lost(error) if response else self._unanswered(error, f"{method} {path}") from None
+
+    @contextmanager
+    def _exchange(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes, timeout: float
+    ) -> Iterator[tuple[socket.socket, Response]]:
+        with self._connect(timeout) as sock, sock.makefile("rb") as source:
+            send_request(sock, method, target, headers, body)
+            yield sock, Response(source, method)
 
     def _unanswered(self, error: OSError, request: str) -> CommandError:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
@@ -214,15 +262,6 @@ class Client:
     def _lost(self, error: OSError, when: str = "") -> CommandError:
         reason = str(error) or type(error).__name__
         return CommandError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
-
-
-def _error_message(data: bytes, response: Response) -> str:
-    """Extract the message from an error response."""
-    try:
-        message = json.loads(data)["message"]
-    except (ValueError, KeyError, TypeError):
-        message = data.decode(errors="replace")
-    return str(message).strip() or f"{response.status} {response.reason}"
 
 
 def _error_details(data: bytes) -> dict[str, Any]:

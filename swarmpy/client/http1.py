@@ -1,14 +1,20 @@
 """A minimal HTTP/1.1 client (RFC 9112) for one request on a connected socket.
 
-http.client imports the email and ssl packages, which take a third of a short command's time. The daemon
-closes each connection after one response, so there is no keep-alive here, and no redirects or proxies either.
+http.client imports the email and ssl packages, which take a third of a short command's time. There are no
+redirects or proxies here, and only `tcp://` uses a connection again.
 """
 
 from __future__ import annotations
 
-import socket
+import json
 from collections.abc import Iterator, Mapping
 from io import BufferedIOBase
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import socket
+
+    from swarmpy.tls_relay import TlsConnection
 
 MAX_LINE_BYTES, MAX_HEADERS = 1 << 16, 100
 READ_BYTES = 1 << 16
@@ -20,15 +26,15 @@ class ProtocolError(OSError):
 
 
 def send_request(
-    sock: socket.socket,
+    sock: socket.socket | TlsConnection,
     method: str,
     target: str,
     headers: Mapping[str, str],
     body: bytes | Iterator[bytes] = b"",
 ) -> None:
     """Send a request. A body that is an iterator is sent in chunked encoding. Raises OSError."""
-    lines = [f"{method} {target} HTTP/1.1", "Host: swarmpy", "Connection: close"]
-    lines += [f"{name}: {value}" for name, value in headers.items()]
+    lines = [f"{method} {target} HTTP/1.1", "Host: swarmpy"]
+    lines += [f"{name}: {value}" for name, value in {"Connection": "close", **headers}.items()]
     if " " in target or not all(line.isascii() and line.isprintable() for line in lines):
         raise ProtocolError("the request's path or headers contain characters that HTTP does not allow")
     if not isinstance(body, bytes):
@@ -59,6 +65,24 @@ class Response:
         self.status = int(status)
         self._headers = self._read_headers()
         self._has_body = method != "HEAD" and self.status not in (204, 304)
+        self._is_complete = not self._has_body
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether all of the response has been read, and the connection stays open for another request."""
+        return self._is_complete and self.header("Connection").lower() != "close"
+
+    def header(self, name: str) -> str:
+        """Return a header's value, or ""."""
+        return self._headers.get(name.lower().encode(), b"").decode("latin-1")
+
+    def error_message(self, data: bytes) -> str:
+        """Extract the message from `data`, the body of an error response."""
+        try:
+            message = json.loads(data)["message"]
+        except (ValueError, KeyError, TypeError):
+            message = data.decode(errors="replace")
+        return str(message).strip() or f"{self.status} {self.reason}"
 
     def read(self) -> bytes:
         """Return the whole body."""
@@ -73,8 +97,10 @@ class Response:
                 yield from self._read_exactly(size)
                 if self._read_line():
                     raise ProtocolError("a chunk of the response is longer than its declared size")
+            self._is_complete = self._source.readline(MAX_LINE_BYTES) == b"\r\n"
         elif (length := self._headers.get(b"content-length")) is not None:
             yield from self._read_exactly(_parse_size(length, 10))
+            self._is_complete = True
         else:
             while data := self._source.read1(READ_BYTES):
                 yield data

@@ -51,6 +51,7 @@ from swarmpy.ports import (
     TransportError,
 )
 from swarmpy.ports.audit import current_caller
+from swarmpy.ports.cluster import unused_read
 from swarmpy.state.snapshot import ClusterState
 
 T = TypeVar("T")
@@ -140,6 +141,8 @@ class ManagerControl:
 
     async def read_state_and_managers(self) -> tuple[ClusterState, ManagersView]:
         """Return the cluster state and the managers' status from one linearizable read."""
+        if reads := unused_read.get():
+            return reads.pop()
         return await self._with_retries(self._linearizable_read)  # bounded by REQUEST_TIMEOUT already
 
     async def wait_changed(self, since: int, *, timeout: float = 30.0) -> ClusterState:

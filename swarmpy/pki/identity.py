@@ -191,12 +191,12 @@ def server_context(identity: NodeIdentity) -> ssl.SSLContext:
     The handshake fails if a presented certificate is outside its validity period or does not chain to the
     cluster's CA.
     """
-    context = _base_context(ssl.PROTOCOL_TLS_SERVER)
+    context = base_context(ssl.PROTOCOL_TLS_SERVER)
     # Disable session resumption, so that every connection verifies the certificate.
     context.num_tickets = 0
     context.verify_mode = ssl.CERT_OPTIONAL
     _load_ca_bundle(context, identity.bundle_pem)
-    _load_key(context, identity)
+    load_key(context, identity.cert_pem, identity.key_pem)
     return context
 
 
@@ -213,13 +213,13 @@ def client_context(identity: NodeIdentity) -> ssl.SSLContext:
         certificate.check_manager()
 
     context = bootstrap_context(identity.bundle_pem, check)
-    _load_key(context, identity)
+    load_key(context, identity.cert_pem, identity.key_pem)
     return context
 
 
 def bootstrap_context(bundle_pem: bytes, check: PeerCheck = NodeCertificate.check_manager) -> ssl.SSLContext:
     """Create a TLS 1.3 client context without a certificate. The server must be a manager under this CA."""
-    context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
+    context = base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     _load_ca_bundle(context, bundle_pem)
@@ -231,13 +231,13 @@ def unverified_context() -> ssl.SSLContext:
     """Create a TLS 1.3 client context without verification. Only for fetching a CA bundle pinned by a
     token.
     """
-    context = _base_context(ssl.PROTOCOL_TLS_CLIENT)
+    context = base_context(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
 
 
-def _base_context(protocol: int) -> ssl.SSLContext:
+def base_context(protocol: int) -> ssl.SSLContext:
     """Create a TLS 1.3 context that uses P-256 for key exchange.
 
     That costs a third as much as OpenSSL's default, X25519, and runs on the manager's event loop for every
@@ -270,10 +270,11 @@ def _load_ca_bundle(context: ssl.SSLContext, bundle_pem: bytes) -> None:
         raise CertificateError(f"cannot read the CA bundle: {error}") from error
 
 
-def _load_key(context: ssl.SSLContext, identity: NodeIdentity) -> None:
+def load_key(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
+    """Give the context its certificate and key, without writing them to a disk."""
     fd = os.memfd_create("swarmpy-identity", os.MFD_CLOEXEC)
     try:
-        text = identity.cert_pem + b"\n" + identity.key_pem
+        text = cert_pem + b"\n" + key_pem
         while text:
             text = text[os.write(fd, text) :]
         context.load_cert_chain(f"/proc/self/fd/{fd}")

@@ -39,7 +39,7 @@ class Bundle:
 
 def new_key() -> str:
     """Generate an ECDSA P-256 key."""
-    return _key_pem(ec.generate_private_key(ec.SECP256R1()))
+    return key_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
 def thumbprint(key: str) -> str:
@@ -68,11 +68,11 @@ def create_ca(name: str, now: int) -> tuple[str, str]:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     builder = (
-        _builder(subject, subject, key.public_key(), now - BACKDATE, now + ROOT_LIFETIME)
+        certificate_builder(subject, subject, key.public_key(), now - BACKDATE, now + ROOT_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(key_usage(sign=False, ca=True), critical=True)
     )
-    return builder.sign(key, hashes.SHA256()).public_bytes(_PEM).decode(), _key_pem(key)
+    return builder.sign(key, hashes.SHA256()).public_bytes(_PEM).decode(), key_pem(key)
 
 
 def sign(ca_cert: str, ca_key: str, request: str, not_before: int, not_after: int) -> str:
@@ -83,7 +83,7 @@ def sign(ca_cert: str, ca_key: str, request: str, not_before: int, not_after: in
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarmpy route")])
     issuer = x509.load_pem_x509_certificate(ca_cert.encode()).subject
     builder = (
-        _builder(subject, issuer, public, not_before, not_after)
+        certificate_builder(subject, issuer, public, not_before, not_after)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(key_usage(sign=True, ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
@@ -130,7 +130,7 @@ def read_bundle(pem: bytes, host: str) -> Bundle:
     certificates.insert(0, certificates.pop(leaf))
     chain = b"".join(certificate.public_bytes(_PEM) for certificate in certificates).decode()
     start, end = (min(max(to_instant(time), 0), 2**63 - 1) for time in periods[leaf])
-    return Bundle(chain, _key_pem(key), start, end)
+    return Bundle(chain, key_pem(key), start, end)
 
 
 def renewal_id(chain: str) -> str:
@@ -152,9 +152,10 @@ def _dns_names(certificate: x509.Certificate) -> list[str]:
     return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
 
 
-def _builder(
+def certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, start: int, end: int
 ) -> x509.CertificateBuilder:
+    """Begin a certificate for `key` that is valid from `start` to `end` (ns)."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -183,5 +184,6 @@ def _load_key(pem: str | bytes) -> SigningKey:
     raise CertificateError(f"has a key that is neither ECDSA on a NIST curve nor RSA of {MIN_RSA_BITS}+ bits")
 
 
-def _key_pem(key: SigningKey) -> str:
+def key_pem(key: SigningKey) -> str:
+    """Encode a private key, unencrypted."""
     return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()

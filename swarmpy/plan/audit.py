@@ -351,7 +351,7 @@ def _user(old: Any, new: Any) -> AuditEntry:
     if new is None:
         return AuditEntry("user removed", fields)
     if old is not None and old.credentials != new.credentials:
-        return AuditEntry("user token rotated", fields)
+        return AuditEntry("user token rotated" if new.credentials else "user token revoked", fields)
     fields |= {"role": new.role, "stacks": ",".join(new.stacks), "grants": ",".join(new.grants)}
     return AuditEntry("user created" if old is None else "user updated", fields)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -36,6 +37,14 @@ class ManagersView:
 
     leader: str | None
     reachable: frozenset[str]
+
+
+unused_read: ContextVar[list[tuple[ClusterState, ManagersView]] | None] = ContextVar(
+    "unused_read", default=None
+)
+"""The linearizable read that authenticated the current request. It began after the request arrived, so the
+request's first read takes it from the list, which saves a round trip to the other managers.
+"""
 
 
 class TaskLogFrame(msgspec.Struct, frozen=True, gc=False):

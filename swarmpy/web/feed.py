@@ -10,6 +10,7 @@ import json
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 
+from swarmpy.client.api import is_tcp
 from swarmpy.web.upstream import Json, RequestError, Upstream, read_lines
 
 MAX_EVENTS = 500
@@ -98,6 +99,9 @@ class Feed:
 
     async def _read_summary(self) -> None:
         path, is_first = "/swarmpy/v1/summary", True
+        # The other ways to connect give full access. A change of the user's permissions ends the stream.
+        is_user = is_tcp(self._upstream.host)
+        access = {"permissions": await self._upstream.get("/swarmpy/v1/permissions")} if is_user else {}
         async with (
             self._upstream.open("GET", path, {"watch": "true"}, timeout=SILENCE_TIMEOUT) as response,
             aclosing(read_lines(response)) as lines,
@@ -109,7 +113,7 @@ class Feed:
                     continue
                 self._problem = None
                 if is_first:
-                    self._summary, is_first = message, False
+                    self._summary, is_first = message | access, False
                     self._is_connected.set()
                     self._publish(self._snapshot())
                 else:

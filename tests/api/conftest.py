@@ -14,6 +14,7 @@ import aiohttp
 import pytest
 
 from swarmpy.api.server import ApiServer
+from swarmpy.api.users.settings import ListenerSettings
 from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
 
@@ -52,7 +53,12 @@ class Rig:
 
 
 @pytest.fixture
-async def rig() -> AsyncIterator[Rig]:
+def listener_settings() -> ListenerSettings:
+    return ListenerSettings(host="127.0.0.1", check_seconds=0.05)
+
+
+@pytest.fixture
+async def rig(listener_settings: ListenerSettings) -> AsyncIterator[Rig]:
     # Not tmp_path: a Unix socket path is limited to 107 characters.
     directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
     engine = FakeEngine(directory / "engine.sock")
@@ -61,7 +67,9 @@ async def rig() -> AsyncIterator[Rig]:
     local = FakeLocal(control)
     local.engine_networks = engine.networks
     clock = FakeClock()
-    server = ApiServer(local, f"unix://{engine.path}", clock=clock, entropy=FakeEntropy())
+    server = ApiServer(
+        local, f"unix://{engine.path}", clock=clock, entropy=FakeEntropy(), listener=listener_settings
+    )
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))
     try:

@@ -207,11 +207,11 @@ def test_no_daemon(swarmpy: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert swarmpy("info").err == message
 
 
-def test_only_unix_sockets(swarmpy: Run) -> None:
-    for host in ("tcp://10.0.0.1:2376", "unix://", "10.0.0.1:2375"):
+def test_unknown_address_schemes(swarmpy: Run) -> None:
+    for host in ("http://127.0.0.1:2376", "unix://", "10.0.0.1:2375"):
         done = swarmpy("-H", host, "node", "ls")
         assert done.code == 1
-        assert "supports only unix sockets" in done.err
+        assert "invalid daemon address" in done.err
     assert socket_path("/run/x.sock") == "/run/x.sock"
 
 

@@ -68,7 +68,8 @@ RULES: dict[tuple[str, str], Rule] = {
     **_routes(Rule(DEPLOY, checks.image_reference), "GET /distribution/{name}/json"),
     **_routes(Rule(DEPLOY, checks.stack), "POST ~/stacks/{name}/deploy", "POST ~/stacks/{name}/rollback"),
     **_routes(Rule(DEPLOY, checks.stack), "POST ~/stacks/{name}/promote", "POST ~/stacks/{name}/abort"),
-    **_routes(Rule(DEPLOY, checks.image_name), "POST ~/images/untag"),
+    **_routes(Rule(DEPLOY, checks.image_name), "POST ~/images/untag", "POST ~/images/upload"),
+    **_routes(Rule(DEPLOY, checks.image_name), "POST ~/images/missing"),
     **_routes(
         Rule(DEPLOY, checks.volume),
         "DELETE ~/volumes/{id}", "POST|DELETE ~/volumes/{id}/move", "POST ~/volumes/{id}/use",
@@ -94,6 +95,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
         "POST ~/images/push",  # it takes any image from the manager's Engine
+        "GET|POST ~/users", "GET|POST|DELETE ~/users/{id}", "POST ~/users/{id}/rotate", "GET|POST ~/listener",
         "POST ~/images/prune", "POST ~/rebalance", "POST ~/stacks/{name}/grants",
     ),
     **dict.fromkeys(ALTERNATIVES, Rule(ADMIN)),

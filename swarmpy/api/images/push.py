@@ -27,12 +27,16 @@ from swarmpy.streams import image_transfer as transfer
 Emit = Callable[[dict[str, Any]], None]
 Pushed = tuple[Image, list[Image]]
 """The image that the name refers to, and the images of its platforms."""
+Exports = list[tuple[LocalImage | None, dict[str, Image]]]
+"""For each source, its image in this node's Engine if it came from there, and what it has by platform."""
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between events with a byte count."""
 
 
 class Push:
     """One push of the local image `name`. `emit` gets its progress events."""
+
+    ORIGIN = "this node's Engine"
 
     def __init__(self, context: ApiContext, ports: ImagePorts, name: str, emit: Emit) -> None:
         self._context, self._store, self._engine = context, ports.store, ports.engine
@@ -49,7 +53,7 @@ class Push:
         features.require(state, [features.PLATFORMS if only or sources else features.IMAGES])
         async with AsyncExitStack() as holds:
             holds.enter_context(self._store.hold())
-            exports = [await self._export(state, name, only) for name in sources or [self._name]]
+            exports = await self._collect(state, only, sources, dry_run=dry_run)
             pushed = self._select(state, [found for _, found in exports], only)
             plain = len(pushed) == 1 and not only and not sources
             previous = images.find(state, self._name) if only else None
@@ -72,15 +76,21 @@ class Push:
         parts = {part.id: part for part in (*images.parts(state, image), *pushed.values())}
         return image, list(parts.values())
 
+    async def _collect(
+        self, state: ClusterState, only: Sequence[str], sources: Sequence[str], *, dry_run: bool
+    ) -> Exports:
+        """Put the images into this manager's store. An export needs that even for a dry run."""
+        return [await self._export(state, name, only) for name in sources or [self._name]]
+
     async def _commit(self, command: RecordImage | RecordPlatforms, holds: AsyncExitStack) -> str:
         """Record the image, and only then release its blobs: a manager removes those that have no record."""
         async with holds:
             return (await self._context.submit(command)).id
 
-    async def _tag(self, exports: list[tuple[LocalImage, dict[str, Image]]]) -> None:
+    async def _tag(self, exports: Exports) -> None:
         """Without the tag, this node loads the image like any other. It must not cover several platforms."""
         for local, found in exports:
-            if len(found) == 1:
+            if local is not None and len(found) == 1:
                 with suppress(EngineError):
                     await self._engine.tag(local, next(iter(found.values())).id)
 
@@ -126,7 +136,7 @@ class Push:
             )
         if missing := [platform for platform in only if platform not in found]:
             raise NotFound(
-                f"this node's Engine has {self._name} for {', '.join(found)}, not for {missing[0]}: build or "
+                f"{self.ORIGIN} has {self._name} for {', '.join(found)}, not for {missing[0]}: build or "
                 f"pull it with --platform {missing[0]} first"
             )
         if len(found) > 1 and not only and not images.knows_platforms(state):

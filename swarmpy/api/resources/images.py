@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from swarmpy.api import render
+from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext, Route, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.images import inventory
-from swarmpy.api.images.push import Push
+from swarmpy.api.images.push import Emit, Push
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.request import strict_flag
 from swarmpy.model import platforms
@@ -24,9 +26,14 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node, Variant
 from swarmpy.plan import features, images
 from swarmpy.plan.admission.images import checked_name
+from swarmpy.ports.images import ImagePorts
 
 CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
 """Tells the CLI that an image is a pushed one. A registry answers with the type of a manifest."""
+
+
+class _Layers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    layers: frozenset[str]
 
 
 class ImagesApi:
@@ -41,6 +48,8 @@ class ImagesApi:
             ("GET", "/distribution/{name}/json", self.resolve),
             ("GET", "/swarmpy/v1/images", self.list_images),
             ("POST", "/swarmpy/v1/images/push", self.push),
+            ("POST", "/swarmpy/v1/images/missing", self.missing_layers),
+            ("POST", "/swarmpy/v1/images/upload", self.upload),
             ("POST", "/swarmpy/v1/images/untag", self.untag),
             ("POST", "/swarmpy/v1/images/prune", self.prune),
         ]
@@ -102,10 +111,36 @@ class ImagesApi:
 
         ?platform= and ?source= are lists with commas: the platforms to replace, and local images to combine.
         """
+        return await self._run_push(request, Push)
+
+    async def missing_layers(self, request: web.Request) -> web.Response:
+        """Return those of the body's layers that an upload as ?name= must contain."""
+        from swarmpy.api.images.upload import reusable_layers
+
+        state, ports = await self._context.control().read_state(), self._ports()
+        wanted = body.convert(_Layers, await body.read_required_object(request)).layers
+        with plain_errors():
+            checked_name(request.query.get("name", ""))
+            return render.json_response(
+                {"missing": sorted(wanted - reusable_layers(state, ports.store).keys())}
+            )
+
+    async def upload(self, request: web.Request) -> web.StreamResponse:
+        """Like `push`, for the images in the body (api/images/upload.py)."""
+        from swarmpy.api.images.upload import Upload
+
+        return await self._run_push(request, partial(Upload, body=request.content.iter_any()))
+
+    def _ports(self) -> ImagePorts:
         self._context.control()
-        dry_run = strict_flag(request, "dry_run")
         if self._context.images is None:
             raise HttpError(501, "this node has no image store")
+        return self._context.images
+
+    async def _run_push(
+        self, request: web.Request, new_push: Callable[[ApiContext, ImagePorts, str, Emit], Push]
+    ) -> web.StreamResponse:
+        ports, dry_run = self._ports(), strict_flag(request, "dry_run")
         events: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue()
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
 
@@ -119,7 +154,7 @@ class ImagesApi:
                 _listed(request, "platform", platforms.parse),
                 _listed(request, "source", checked_name),
             )
-            push = Push(self._context, self._context.images, name, events.put_nowait)
+            push = new_push(self._context, ports, name, events.put_nowait)
             task = asyncio.create_task(
                 push.run(dry_run=dry_run, only=only, sources=sources), name="image-push"
             )

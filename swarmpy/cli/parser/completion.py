@@ -9,7 +9,7 @@ from __future__ import annotations
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
-from swarmpy.client.api import Client, is_remote
+from swarmpy.client.api import Client, is_ssh
 
 BASH = r"""# swarmpy completion for bash: source <(swarmpy completion bash)
 _swarmpy() {
@@ -110,7 +110,7 @@ def _command_candidates(command: Command, words: list[str], last: str, host: str
 
 def _connect(host: str) -> Client:
     client = Client(host)
-    if is_remote(host):
+    if is_ssh(host):
         from swarmpy.client.ssh.address import parse_address
         from swarmpy.client.ssh.tunnel import tunnel_to
 

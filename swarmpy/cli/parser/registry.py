@@ -12,6 +12,7 @@ from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
+    "context": ("Remember clusters and switch between them", "swarmpy.cli.commands.contexts.table"),
     "grant": ("Manage what the deployers of a stack may use", "swarmpy.cli.commands.grants.table"),
     "image": ("Distribute images without a registry", "swarmpy.cli.commands.images.table"),
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
@@ -22,6 +23,7 @@ GROUPS = {
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the swarm", "swarmpy.cli.commands.swarm.table"),
+    "user": ("Manage users and their tokens", "swarmpy.cli.commands.users.table"),
     "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volumes.table"),
 }
 TOP_LEVEL = {
@@ -67,11 +69,12 @@ TOP_LEVEL = {
 }
 
 GLOBAL_FLAGS = (
+    Flag("context", STRING, "Context to use (default: SWARMPY_CONTEXT or the current one)", short="c"),
     Flag(
         "host",
         STRING,
-        "Daemon to connect to: unix://PATH or ssh://[USER@]HOST[:PORT][/PATH] "
-        "(default: SWARMPY_HOST or unix:///run/swarmpy/swarmpy.sock)",
+        "Daemon to connect to: unix://PATH, ssh://[USER@]HOST[:PORT][/PATH] or tcp://HOST[:PORT][,HOST...] "
+        "(default: SWARMPY_HOST, the context or unix:///run/swarmpy/swarmpy.sock)",
         short="H",
     ),
     Flag("version", BOOL, "Print the version and quit", short="v"),

@@ -11,14 +11,14 @@ from contextlib import suppress
 from threading import Thread
 
 from swarmpy.cli.parser.definitions import ParsedArgs
-from swarmpy.client.api import resolve_host, socket_path
+from swarmpy.client.api import DEFAULT_HOST, socket_path
 from swarmpy.client.errors import START_HINT, CommandError
 from swarmpy.client.ssh.multiplexer import GREETING, Frame, Multiplexer, ProtocolError
 
 
 def relay(parsed: ParsedArgs) -> int:
     """Serve the session on stdin and stdout until stdin ends."""
-    path = socket_path(resolve_host(parsed.host))
+    path = socket_path(parsed.host or os.environ.get("SWARMPY_HOST") or DEFAULT_HOST)  # never a context
     if sys.stdin is None or sys.stdin.isatty():
         raise CommandError(
             "`swarmpy ssh-relay` is not for terminals: `swarmpy -H ssh://HOST` runs it on HOST"

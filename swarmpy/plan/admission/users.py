@@ -48,7 +48,8 @@ def calling_user(state: ClusterState, caller: Caller | None) -> User | None:
 def admit(state: ClusterState, command: c.UserCommand) -> tuple[list[Change], c.Result]:
     """Admit a command. Raises ClusterError."""
     if isinstance(command, c.UpdateApi):
-        return [_update_api(state, command)], c.Result()
+        revoked = (replace(user, credentials=(), hosts=()) for user in state.users if command.rotate)
+        return [_update_api(state, command), *(Put(user, "API root rotated") for user in revoked)], c.Result()
     if isinstance(command, c.CreateUser):
         user = command.user
         if state.named(USER, user.name) is not None:
@@ -108,14 +109,19 @@ def check_stack_name(stack: str) -> None:
         )
 
 
+def check_name(name: str) -> None:
+    """Raise InvalidArgument unless a user may have this name."""
+    if not _NAME.fullmatch(name):
+        raise InvalidArgument(
+            f"invalid user name {name!r}: use up to 64 letters, digits and _ . @ -, beginning with a letter "
+            "or digit"
+        )
+
+
 def _checked(user: User) -> User:
     """Return the user with its lists sorted. Raises InvalidArgument."""
     user = replace(user, stacks=tuple(sorted(set(user.stacks))), grants=tuple(sorted(set(user.grants))))
-    if not _NAME.fullmatch(user.name):
-        raise InvalidArgument(
-            f"invalid user name {user.name!r}: use up to 64 letters, digits and _ . @ -, beginning with a "
-            "letter or digit"
-        )
+    check_name(user.name)
     for noun in ("stacks", "grants", "hosts", "credentials"):
         if len(getattr(user, noun)) > MAX_ITEMS:
             raise InvalidArgument(f"a user can have at most {MAX_ITEMS} {noun}")

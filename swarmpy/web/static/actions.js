@@ -10,8 +10,9 @@ import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
 
-export function button(label, onclick, isPossible = true) {
-  if (store.session.read_only) return null;
+// A deployer is sent only its own stacks, so an action that it has applies to everything on the page.
+export function button(label, onclick, isPossible = true, action = "deploy") {
+  if (store.session.read_only || (store.permissions && !store.permissions.actions.includes(action))) return null;
   return h("button", { key: label, onclick, disabled: !isPossible || Boolean(store.problem) }, label);
 }
 
@@ -129,6 +130,6 @@ export const serviceActions = (service) => [
 ];
 
 export const nodeActions = (node) => [
-  node.availability !== "active" && button("Activate", () => activate(node)),
-  node.availability !== "drain" && button("Drain", () => drain(node)),
+  node.availability !== "active" && button("Activate", () => activate(node), true, "admin"),
+  node.availability !== "drain" && button("Drain", () => drain(node), true, "admin"),
 ];

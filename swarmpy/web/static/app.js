@@ -99,6 +99,7 @@ function sidebar() {
     h(
       "footer",
       h("span.connection", { class: tone, title: store.session?.host }, state),
+      store.permissions && tag(`${store.permissions.user} (${store.permissions.role})`),
       store.session?.read_only && tag("Read-only"),
       tool("keyboard", "Keyboard shortcuts", () => showShortcuts(SECTIONS)),
       tool("theme", "Switch between light and dark", toggleTheme),

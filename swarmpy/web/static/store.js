@@ -12,6 +12,7 @@ export const store = {
   /** Newest first. */
   events: [],
   session: null,
+  permissions: null, // those of the user, if the dashboard connects with a token
   loaded: false,
   /** Why the data is not live, or null. Its `kind` is token, server, daemon or cluster. */
   problem: null,
@@ -79,6 +80,7 @@ function apply(message) {
     const added = message.events.filter((event) => event.number > newest);
     store.events = [...added.reverse(), ...store.events].slice(0, MAX_EVENTS);
   }
+  if (message.permissions) store.permissions = message.permissions;
   if ("problem" in message) store.problem = message.problem;
   if (message.at && !store.problem) {
     store.confirmedAt = Date.now();

@@ -1,4 +1,4 @@
-"""Builds images on the daemon's Engine: with BuildKit where buildx is installed, else the classic way."""
+"""Builds images on an Engine: with BuildKit where buildx is installed, else the classic way."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ _BUILDKIT_SYNTAX = re.compile(
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 BUILDX_ADVICE = "install the docker CLI with its buildx plugin on this host"
 _EMULATION_HINT = (
-    "RUN needs emulation for another architecture: install qemu-user-static on the manager, or cross-compile "
-    "in a stage with FROM --platform=$BUILDPLATFORM.\n"
+    "RUN needs emulation for another architecture: install qemu-user-static where the Engine runs, or "
+    "cross-compile in a stage with FROM --platform=$BUILDPLATFORM.\n"
 )
 _BUILDKIT_NETWORKS = ("", "default", "host", "none")
 _OTHER_ENGINES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "BUILDKIT_HOST")

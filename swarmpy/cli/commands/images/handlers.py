@@ -10,7 +10,7 @@ from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
 from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import Client
+from swarmpy.client.api import Client, is_tcp
 
 IMAGES = "/swarmpy/v1/images"
 TIMEOUT = 3600.0
@@ -43,7 +43,13 @@ def push_image(
         require_platforms(client)
         query |= choice
     with Progress(quiet=quiet) as progress:
-        for chunk in client.stream(f"{IMAGES}/push", query, method="POST"):
+        if is_tcp(client.host):
+            from swarmpy.cli.commands.images.upload import upload
+
+            chunks = upload(client, query, only, sources, progress)
+        else:
+            chunks = client.stream(f"{IMAGES}/push", query, method="POST")
+        for chunk in chunks:
             *lines, pending = (pending + chunk).split(b"\n")
             for event in map(json.loads, lines):
                 if "bytes" in event:

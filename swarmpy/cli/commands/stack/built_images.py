@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from swarmpy import compose
@@ -26,9 +26,10 @@ Pins = dict[str, tuple[str, Any]]
 
 
 def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> Built:
-    """Build the stack's images on the daemon's Engine, and return their names. Raises CommandError."""
+    """Build the stack's images on the Engine of `engine_for`, and return their names. Raises CommandError."""
     from swarmpy.cli.commands.images import build_plan
     from swarmpy.cli.commands.images.build import build_all
+    from swarmpy.cli.commands.images.own_engine import engine_for
 
     try:
         builds = sections.builds(project.model, name)
@@ -40,11 +41,14 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
                 raise CommandError(f"{item.where}: invalid image name {image!r}: use lower-case NAME[:TAG]")
     if not builds:
         warn("Warning: --build has no effect: no service has a `build` section")
-    native = ""
+        return {}
+    engine, native = engine_for(client), ""
+    if engine is not client and (target := _platform(client)) != _platform(engine):  # as if built there
+        builds = [item if item.platforms else replace(item, platforms=(target,)) for item in builds]
     if any(map(build_plan.sources, builds)):
         require_platforms(client)
-        native = platforms.join("linux", client.get("/version")["Arch"])
-    build_all(client, build_plan.plan(builds, native), quiet=quiet)
+        native = _platform(engine)
+    build_all(engine, build_plan.plan(builds, native), quiet=quiet)
     services = project.model["services"].values()
     used = {image_registry.with_default_tag(service.get("image", "")) for service in services}
     return {
@@ -53,6 +57,10 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
         for index, tag in enumerate(map(image_registry.with_default_tag, (item.image, *item.tags)))
         if index == 0 or tag in used
     }
+
+
+def _platform(client: Client) -> str:
+    return platforms.join("linux", client.get("/version")["Arch"])
 
 
 def push(host: str, built: Built, *, quiet: bool, dry_run: bool) -> Pins:

@@ -7,18 +7,18 @@ from typing import Any
 
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
-from swarmpy.cli.commands.swarm import acme
+from swarmpy.cli.commands.swarm import acme, listener
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
-from swarmpy.client.api import Client, is_remote
+from swarmpy.cli.token_file import read_token_file
+from swarmpy.client.api import Client, is_remote, is_tcp
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
-MAX_TOKEN_LENGTH = 1024
 LEAVE_TIMEOUT = 300.0
 """Seconds. A leaving node first gives its tasks a minute to stop, then cleans up."""
 
@@ -95,6 +95,7 @@ def init(parsed: ParsedArgs) -> int:
         _print_unlock_key(client)
     if acme_settings:
         client.call("POST", acme.PATH, acme_settings)
+    listener.apply(client, parsed)
     return 0
 
 
@@ -130,12 +131,7 @@ def _join_token(parsed: ParsedArgs) -> str:
     if parsed.has("token"):
         raise CommandError("--token and --token-file cannot be used together")
     path = parsed.get_str("token-file")
-    try:
-        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
-            token = file.readline(MAX_TOKEN_LENGTH).decode(errors="replace").strip()
-    except OSError as error:
-        raise CommandError(f'cannot read --token-file "{path}": {error.strerror}') from None
-    if not token:
+    if not (token := read_token_file(path)):
         raise CommandError(
             f'--token-file "{path}" holds no token; get one with `swarmpy join-token -q worker`'
         )
@@ -195,6 +191,8 @@ def update_query(cluster: dict[str, Any]) -> dict[str, str]:
 def leave(parsed: ParsedArgs) -> int:
     """Leave the cluster."""
     client = Client(parsed.host, timeout=LEAVE_TIMEOUT)
+    if is_tcp(client.host) and "," in client.host:
+        raise CommandError("the address lists several managers: name the one that should leave with -H")
     try:
         client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:
@@ -219,7 +217,8 @@ def update(parsed: ParsedArgs) -> int:
     pools = parsed.get_list("default-addr-pool-add")
     if pools:
         client.call("POST", "/swarmpy/v1/address-pools", {"Add": pools})
-    if parsed.given <= {"default-addr-pool-add", *acme.FLAG_NAMES}:
+    if parsed.given <= {"default-addr-pool-add", *acme.FLAG_NAMES, *listener.FLAG_NAMES}:
+        listener.apply(client, parsed)
         echo("Swarm updated.")
         return 0
     cluster = client.get("/swarm")
@@ -231,7 +230,12 @@ def update(parsed: ParsedArgs) -> int:
     if parsed.has("release-history-limit"):
         ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])
     client.call("POST", "/swarm/update", spec, query=update_query(cluster))
-    echo("Swarm updated.")
-    if parsed.get_bool("autolock") and not locked:
-        _print_unlock_key(client)
+    enabled = parsed.get_bool("autolock") and not locked
+    unlock_key = client.get("/swarm/unlockkey")["UnlockKey"] if enabled else ""
+    try:
+        listener.apply(client, parsed)  # last, because it may end this client's access
+        echo("Swarm updated.")
+    finally:
+        if enabled:
+            echo("\n" + unlock_instructions(unlock_key))
     return 0

@@ -3,8 +3,15 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.service.routes import SETTING_FLAGS
-from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
+
+
+def _parse_api_port(text: str) -> int:
+    if text != "none" and not (text.isascii() and text.isdecimal() and len(text) <= 5 and int(text) < 65536):
+        raise ValueError('use a port from 1 to 65535, or "none" to turn the listener off')
+    return 0 if text == "none" else int(text)
+
 
 QUIET_TOKEN = Flag("quiet", BOOL, "Only display token", short="q")
 AVAILABILITY = Flag(
@@ -82,6 +89,11 @@ ACME_FLAGS = (
         default="true",
     ),
 )
+API_PORT = Flag(
+    "api-port",
+    FlagType("port", _parse_api_port),
+    'TCP port on which the managers serve the API to users, or "none" (swarmpy extension)',
+)
 ADDRESS_FLAGS = (
     Flag("advertise-addr", STRING, 'Advertised address (format: "<ip|interface>[:port]")'),
     Flag(
@@ -104,6 +116,7 @@ GROUP = CommandGroup(
                 *ADDRESS_FLAGS,
                 *SPEC_FLAGS,
                 *ACME_FLAGS,
+                API_PORT,
                 AUTOLOCK,
                 AVAILABILITY,
                 Flag(
@@ -161,6 +174,12 @@ GROUP = CommandGroup(
             flags=(
                 *SPEC_FLAGS,
                 *ACME_FLAGS,
+                API_PORT,
+                Flag(
+                    "api-rotate-root",
+                    BOOL,
+                    "Replace the API's root certificate, which revokes all users' tokens (swarmpy extension)",
+                ),
                 Flag(
                     "autolock",
                     BOOL,

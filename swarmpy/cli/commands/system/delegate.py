@@ -11,7 +11,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 
 
 def _run_main(module: str, name: str, parsed: ParsedArgs) -> int:
-    if parsed.host.startswith("ssh://"):
+    if parsed.host.startswith(("ssh://", "tcp://")):
         raise CommandError(f"`{parsed.path}` runs only on this machine; remove -H, or log in to run it there")
     try:
         main = import_module(module).main

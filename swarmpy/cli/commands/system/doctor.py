@@ -13,7 +13,7 @@ from typing import Any
 
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import ParsedArgs
-from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, resolve_host, socket_path
+from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, is_tcp, resolve_host, socket_path
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
@@ -25,6 +25,11 @@ ENGINE_HOST = "unix:///var/run/docker.sock"
 
 def doctor(parsed: ParsedArgs) -> int:
     """Print the findings. Exits 1 if any is an error."""
+    if is_tcp(parsed.host):
+        raise CommandError(
+            "`swarmpy doctor` examines a machine, which tcp:// gives no access to: use -H ssh://HOST, or "
+            "--context default for this one"
+        )
     if is_remote(parsed.host):
         findings = _remote_findings(resolve_host(parsed.host))
     else:

@@ -99,8 +99,8 @@ def _inspect_host(parsed: ParsedArgs) -> Machine:
     """Collect the host state that the installation plan depends on. Raises InstallError."""
     if is_remote(parsed.host):
         raise InstallError(
-            "it acts on the machine that it runs on, but -H or SWARMPY_HOST names another one. Log in there "
-            "to run it, or unset SWARMPY_HOST to run it here"
+            "it acts on the machine that it runs on, but -H, SWARMPY_HOST or the context names another one. "
+            "Log in there to run it, or add --context default to run it here"
         )
     if os.geteuid() != 0 and not parsed.get_bool("dry-run"):
         raise InstallError("only root can change system services. Run it with sudo")

@@ -1,0 +1,1 @@
+"""Users and their TLS listener: endpoints, authentication, connections and their limits."""

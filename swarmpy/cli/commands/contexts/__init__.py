@@ -1,0 +1,1 @@
+"""`swarmpy context`: the clusters that this user's CLI remembers."""

@@ -1,0 +1,1 @@
+"""`swarmpy user`: who may use the managers' TLS listener, and for what."""

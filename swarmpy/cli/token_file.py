@@ -1,0 +1,16 @@
+"""The `--token-file` flag, which keeps a token out of the process list and the shell's history."""
+
+from __future__ import annotations
+
+from swarmpy.cli.parser.definitions import CommandError
+
+MAX_TOKEN_LENGTH = 1024
+
+
+def read_token_file(path: str) -> str:
+    """Return the first line of a file, or of stdin for "-". Raises CommandError."""
+    try:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+            return file.readline(MAX_TOKEN_LENGTH).decode(errors="replace").strip()
+    except OSError as error:
+        raise CommandError(f'cannot read --token-file "{path}": {error.strerror}') from None
