@@ -451,3 +451,35 @@ async def test_a_user_takes_only_the_grant_exec(team: Team, role: Any, grant: st
     user = User(id="new", name="new", role=role, stacks=("shop",), grants=(grant,))
     with pytest.raises(InvalidArgument, match=f"grant '?{grant}"):
         await team.admin.control.submit(c.CreateUser(user=user))
+
+
+# ---- through both CLIs
+
+
+@pytest.mark.parametrize("cli", ["swarmpy", "docker"])
+async def test_the_clis(team: Team, cli: str) -> None:
+    first = service("shop_web", container(Image="registry.example.com/shop/web:1"))
+    accepted(
+        await deploy(
+            team.admin, Services=[first, service("shop_agent", BIND)], RegistryAuth={"shop_web": CREDENTIALS}
+        )
+    )
+    (key := team.directory / "key").write_text(PASSWORD)
+    new, change = "service create -d --no-resolve-image", "service update -d --no-resolve-image"
+    before = team.state
+    for words, error in (
+        (f"{new} --name billing_x --label {STACK}=shop nginx", "must be named shop_NAME"),
+        (f"{new} --name shop_x --label {STACK}=billing nginx", "not in a stack of user ci"),
+        (f"{new} --name shop_x --secret billing_key nginx", "billing_key"),
+        (f"{change} --label-rm {STACK} shop_web", "not in a stack of user ci"),
+        (f"{change} --cap-add SYS_ADMIN shop_web", "capability=SYS_ADMIN"),
+        (f"{change} --image own shop_agent", "has that from an admin"),
+        (f"secret create --label {STACK}=shop billing_key {key}", "secret=billing_key"),
+        ("network create -d macvlan --scope swarm shop_lan", "network-driver=macvlan"),
+    ):
+        code, output = await team.run(cli, team.ci, *words.split())
+        assert (code != 0, error in output) == (True, True), (words, output)
+    assert team.state is before
+    code, output = await team.run(cli, team.ci, *f"{change} --image example.org/x shop_web".split())
+    assert (code, "credentials are for another repository" in output) == (0, True), output
+    assert container_of(team).capability_drop == ("CAP_NET_RAW",)

@@ -215,6 +215,7 @@ async def test_exec(team: Team) -> None:
     accepted(await create(team.ci, "shop_web", container(Mounts=[{"Target": "/cache"}])))
     accepted(await create(team.admin, "shop_agent", BIND))
     refused(await start(team.ci, "shop_web"), "--grant-add exec")
+    assert "--grant-add exec" in (await team.run("swarmpy", team.ci, "exec", "shop_web", "id"))[1]
     refused(await start(team.dev, "shop_web", Privileged=False), "this cluster has no agents", 503)
     refused(await start(team.dev, "shop_web", privileged=True), "Privileged")
     refused(await start(team.dev, "billing_db"), "No such container", 404)

@@ -118,6 +118,7 @@ FLAGS = [
     ("--network billing_net", "network=billing_net"),
     ("--log-driver fluentd", "log-driver=fluentd"),
     ("--sysctl kernel.shmmax=1", "sysctl=kernel.shmmax"),
+    ("--container-label 'io.swarmpy.device-cgroup-rules=a *:* rwm'", "privileged"),
     ("--publish 22:22", "port=22"),
     ("--publish published=22,target=22,mode=host", "host-port=22"),
     ("--mount src=billing_data,dst=/mnt", "volume=billing_data"),
@@ -134,7 +135,16 @@ FLAGS = [
 @pytest.mark.parametrize(("flags", "grant"), FLAGS, ids=[row[1] for row in FLAGS])
 async def test_service_create(team: Team, cli: str, flags: str, grant: str) -> None:
     before = team.state
-    words = ["service", "create", "-d", "--no-resolve-image", "--name", "shop_web", *flags.split(), "nginx"]
+    words = [
+        "service",
+        "create",
+        "-d",
+        "--no-resolve-image",
+        "--name",
+        "shop_web",
+        *shlex.split(flags),
+        "nginx",
+    ]
     code, output = await team.run(cli, team.ci, *words)
     assert code == 1
     assert f"needs the grant {grant}" in output
