@@ -399,7 +399,7 @@ class Agent:
         """Return the stream handlers that report on the tasks' containers, requests and bind sources."""
         engine, find = self._engine, self._worker.container_of
         handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
-        handlers[traffic.READ] = self._network.routes.serve_totals
+        handlers |= self._network.routes.handlers()
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
     def _image_components(

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.agent import access_log
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.streams import traffic
-from swarmpy.ports import Body, Channel, NetworkPorts
+from swarmpy.model.streams.access_log import READ as ACCESS_LOG
+from swarmpy.ports import Body, Channel, NetworkPorts, StreamHandler
 from swarmpy.ports.routes import Proxy, ProxyError
 
 if TYPE_CHECKING:
@@ -152,8 +154,14 @@ class RouteProxy:
             await self._count()
         return self._counted
 
-    async def serve_totals(self, channel: Channel, _body: Body) -> None:
-        """Serve the stream `traffic.READ`."""
+    def handlers(self) -> dict[str, StreamHandler]:
+        """Return the handlers by stream kind."""
+        return {
+            traffic.READ: self._serve_totals,
+            ACCESS_LOG: lambda channel, body: access_log.serve(self.proxy, channel, body),
+        }
+
+    async def _serve_totals(self, channel: Channel, _body: Body) -> None:
         await channel.send(msgspec.to_builtins(traffic.Totals(await self._count())))
 
     async def wipe(self) -> None:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from swarmpy.api import render
-from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.routes.catalog import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.plan.routes.certificate_status import certificate_status
-from swarmpy.plan.routes.tables import task_ports
+from swarmpy.plan.routes.notes import serving_ports
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -17,9 +16,6 @@ def routes(now: int, state: ClusterState) -> list[render.Json]:
 
 def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
     service, route = item
-    running = (
-        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
-    )
     status = certificate_status(now, state, service, route)
     return {
         "url": cluster_settings(state).url(route),
@@ -27,9 +23,7 @@ def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
         "path": route.path,
         "service": {"id": service.id, "name": service.name},
         "tasks": {
-            "serving": sum(
-                dict(task_ports(service, task)).get(route.port, route.port) != 0 for task in running
-            ),
+            "serving": len(serving_ports(state, service, route)),
             "desired": render.service_status(state, service)["DesiredTasks"],
         },
         "certificate": {

@@ -1,4 +1,4 @@
-"""Docker's multiplexed stream format: each frame is an 8-byte header (stream, length) and a message."""
+"""Splitting of streamed responses: into lines, or into Docker's frames of an 8-byte header and a message."""
 
 from __future__ import annotations
 
@@ -44,3 +44,11 @@ def split_frames(chunks: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
                 break
             yield kind, bytes(buffer[FRAME_HEADER.size : end])
             del buffer[:end]
+
+
+def read_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the complete, non-empty lines of a stream such as JSON lines."""
+    rest = b""
+    for chunk in chunks:
+        *lines, rest = (rest + chunk).split(b"\n")
+        yield from filter(None, lines)

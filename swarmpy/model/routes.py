@@ -1,4 +1,4 @@
-"""Value types of a node's HTTP proxy: its desired configuration and its access log."""
+"""The desired configuration of a node's HTTP proxy."""
 
 from __future__ import annotations
 
@@ -75,24 +75,3 @@ class ProxyConfig:
     backends: tuple[Backend, ...]
     certificates: Certificates | None = None
     """None while they are unknown, as after a restart of the daemon. The proxy then keeps those it has."""
-
-
-@dataclass(frozen=True, slots=True)
-class AccessEntry:
-    """A finished request. `host`, `method` and `path` are the client's text; the query is not logged."""
-
-    at: int
-    """When the request began, in ns since the epoch."""
-    client: str
-    method: str
-    host: str
-    path: str
-    status: int
-    """-1 if the client left before a response."""
-    size: int
-    """Bytes sent to the client."""
-    duration_ms: int
-    service: str = ""
-    """Its name; "" if no route matched."""
-    task_id: str = ""
-    """Empty if the proxy answered."""

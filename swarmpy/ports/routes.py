@@ -6,7 +6,8 @@ from collections.abc import AsyncGenerator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from swarmpy.model.routes import AccessEntry, ProxyConfig
+    from swarmpy.model.routes import ProxyConfig
+    from swarmpy.model.streams.access_log import AccessEntry
     from swarmpy.model.streams.traffic import Versions
 
 

@@ -105,6 +105,10 @@ def test_every_node_serves_acme_and_internal_certificates(cluster: Cluster) -> N
         "route", "ls", "--format", "{{.URL}} {{.Service}} {{.Tasks}} {{.Certificate}}"
     ).stdout
     assert listed == "https://*.private.test shop 1/1 valid\nhttps://shop.test shop 1/1 valid\n"
+    logged = cluster.swarmpy(
+        "route", "logs", "--format", "{{.Node}} {{.Status}}", "https://a.private.test"
+    ).stdout
+    assert set(logged.splitlines()) == {f"{node} 200" for node in (*cluster.managers, *cluster.workers)}
     assert (
         cluster.exec_on("w1", "grep", "-rq", "PRIVATE KEY", "/var/lib/swarmpy", check=False).returncode == 1
     )

@@ -11,6 +11,7 @@ from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.local_tables import desired_mesh
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import tables
 from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.plan.routes.proxy import proxy_config
@@ -179,3 +180,35 @@ def test_of_conflicting_labels_that_were_stored_unchecked_the_oldest_counts():
         ("z", "a.test"),
         ("b", "b.test"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("reference", "name", "summary"),
+    [
+        ("a.test", "http://a.test", "leads to port 80 of 2 tasks of service web"),
+        ("HTTP://A.test.:80/apis?x=/api", "http://a.test", "leads to port 80 of 2 tasks of service web"),
+        ("a.test/api/v1", "http://a.test/api", "answers 503, because no task of service api is ready for it"),
+        (
+            "https://x.b.test",
+            "https://*.b.test",
+            "redirects to a.test; HTTPS fails until it has a certificate; ",
+        ),
+        ("c.test", "http://c.test", "answers 503 with the maintenance page"),
+    ],
+)
+def test_explain_finds_the_route_of_a_url(reference, name, summary):
+    cluster = Cluster()
+    cluster.deploy("web", "a.test,tls=off;*.b.test,redirect=a.test;c.test,tls=off,maintenance=true", 2)
+    cluster.deploy("api", "a.test/api,tls=off", 0)
+    cluster.settle(80)
+    found = explain(cluster.state, reference)
+    assert (found.kind, found.name, found.summary[: len(summary)]) == ("route", name, summary)
+    assert f"route {name} {found.summary}" in explain(cluster.state, found.id).notes
+
+
+def test_explain_says_that_no_route_serves_a_url():
+    cluster = Cluster()
+    cluster.deploy("api", "a.test/api;*.a.test")
+    for url in ("https://a.test/", "https://x.y.a.test"):
+        with pytest.raises(ClusterError, match="no route serves"):
+            explain(cluster.state, url)

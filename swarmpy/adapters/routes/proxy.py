@@ -20,7 +20,8 @@ from swarmpy.adapters.routes import certificates, runtime
 from swarmpy.adapters.routes import config as files
 from swarmpy.adapters.routes.counters import RequestTotals
 from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.model.routes import NO_REQUESTS, AccessEntry, Backend, ProxyConfig, Server
+from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
+from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import Versions
 from swarmpy.ports.routes import ProxyError
 

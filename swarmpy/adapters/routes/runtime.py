@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from swarmpy.model.routes import AccessEntry
+from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import BUCKETS, STATUS_CLASSES, Counts
 from swarmpy.ports.routes import ProxyError
 

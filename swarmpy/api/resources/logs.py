@@ -105,17 +105,20 @@ def _query(request: web.Request) -> LogQuery:
     stdout, stderr = body.loose_flag(request, "stdout"), body.loose_flag(request, "stderr")
     if not stdout and not stderr:
         raise HttpError(400, "Bad parameters: you must choose at least one stream")
-    tail = request.query.get("tail", "") or "all"
-    # Docker treats any non-numeric value as "all".
-    lines = int(tail) if tail.isascii() and tail.isdigit() and len(tail) < 10 else -1
     return LogQuery(
         stdout=stdout,
         stderr=stderr,
         follow=body.loose_flag(request, "follow"),
-        tail=lines,
+        tail=tail_of(request),
         since=parse_time_filter(request.query.get("since", ""), "since") or 0,
         timestamps=body.loose_flag(request, "timestamps"),
     )
+
+
+def tail_of(request: web.Request) -> int:
+    """Return ?tail=, or -1 for all lines. Docker treats any non-numeric value as "all"."""
+    tail = request.query.get("tail", "")
+    return int(tail) if tail.isascii() and tail.isdigit() and len(tail) < 10 else -1
 
 
 class _LogReader:

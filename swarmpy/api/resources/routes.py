@@ -16,7 +16,16 @@ class RoutesApi:
 
     def routes(self) -> list[Route]:
         """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/routes", self.list_routes)]
+        return [
+            ("GET", "/swarmpy/v1/routes", self.list_routes),
+            ("GET", "/swarmpy/v1/routes/logs", self.logs),
+        ]
+
+    async def logs(self, request: web.Request) -> web.StreamResponse:
+        """Stream the access log."""
+        from swarmpy.api.resources import access_log
+
+        return await access_log.stream(request, self._context.control())
 
     async def list_routes(self, _request: web.Request) -> web.Response:
         """List the routes."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
@@ -47,12 +48,22 @@ from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.snapshot import ClusterState
 
+
+def _route_notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
+    if not service.view.routes:
+        return ()
+    from swarmpy.plan.routes.notes import route_notes  # a cluster without routes never loads their code
+
+    return route_notes(now, state, service)
+
+
 FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
     autoscale_notes,
     schedule_notes,
     rebalance_notes,
     hold_notes,
     canary_notes,
+    _route_notes,
 )
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
 
@@ -94,12 +105,18 @@ class Explanation:
 
 
 def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
-    """Explain a service, task or node, given its full ID, name or unique ID prefix.
+    """Explain a service, task or node, given its full ID, name or unique ID prefix, or a route by its URL.
 
     `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
     Raises NotFound, or InvalidArgument if the reference is ambiguous.
     """
-    found, now = references.find_any(state, reference), max(now, state.at)
+    now = max(now, state.at)
+    try:
+        found = references.find_any(state, reference)
+    except NotFound:
+        if of_route := _explain_route(now, state, reference):
+            return of_route
+        raise
     if isinstance(found, Service):
         return explain_service(now, state, found)
     return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
@@ -159,6 +176,27 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
             *host_conflicts.messages(conflicts),
         ),
         log_task=failing.log_task if failing else "",
+    )
+
+
+def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation | None:
+    """Explain what a request to this URL meets, with the tasks of the route's service."""
+    from swarmpy.plan.routes import catalog, lookup, notes
+
+    if (found := lookup.route_for(state, reference)) is None:
+        if "://" in reference:
+            raise NotFound(f"no route serves {reference}: see 'swarmpy route ls'")
+        return None
+    service, route = found
+    url, of_service = catalog.cluster_settings(state).url(route), explain_service(now, state, service)
+    others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
+    return replace(
+        of_service,
+        kind="route",
+        name=url,
+        summary=notes.route_status(now, state, service, route),
+        nodes=of_service.nodes if of_service.smallest_change else (),
+        notes=(f"service {service.name}: {of_service.summary}", *others),
     )
 
 

@@ -7,7 +7,8 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
 
-from swarmpy.model.routes import AccessEntry, Backend, Certificates, ProxyConfig
+from swarmpy.model.routes import Backend, Certificates, ProxyConfig
+from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import BUCKETS, LATENCY_BOUNDS_MS, STATUS_CLASSES, Counts, Versions
 from swarmpy.ports.routes import ProxyError
 
@@ -103,8 +104,9 @@ class SimProxy:
         backend = self._match(host, path)
         task_id, is_canary = self._pick(backend, preview=preview) if backend else ("", False)
         status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
+        began = int(asyncio.get_running_loop().time() * 1e9)
         entry = AccessEntry(
-            0, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
+            began, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
         )
         self._in_progress.append(entry)
         try:

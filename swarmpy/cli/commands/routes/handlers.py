@@ -28,13 +28,18 @@ def _row(route: dict[str, Any]) -> dict[str, str]:
 
 
 def ls(parsed: ParsedArgs) -> int:
-    """List routes, and warn once of each host whose certificate has a problem."""
+    """List routes."""
     routes = Client(parsed.host).get("/swarmpy/v1/routes")["routes"]
     print_list(
         list(map(_row, routes)), _HEADERS, tuple(_HEADERS), format_=parsed.get_str("format"), quiet=False
     )
+    warn_of_certificates(routes)
+    return 0
+
+
+def warn_of_certificates(routes: list[dict[str, Any]]) -> None:
+    """Warn once of each host whose certificate has a problem."""
     for host, certificate in {route["host"]: route["certificate"] for route in routes}.items():
         if certificate["error"]:
             retry = f"; next attempt at {at[:19]}Z" if (at := certificate["next_attempt"]) else ""
             warn(f"Warning: certificate for {host}: {certificate['error']}{retry}")
-    return 0

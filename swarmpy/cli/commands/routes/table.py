@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FORMAT
-from swarmpy.cli.parser.definitions import Command, CommandGroup
+from swarmpy.cli.commands.service.table import LOGS_FLAGS
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import STRING
 
 GROUP = CommandGroup(
     "route",
@@ -15,6 +17,18 @@ GROUP = CommandGroup(
             "swarmpy.cli.commands.routes.handlers:ls",
             aliases=("list",),
             flags=(FORMAT,),
+        ),
+        Command(
+            "logs",
+            "Fetch the access log of routes from all nodes",
+            "swarmpy.cli.commands.routes.logs:logs",
+            args="[SERVICE|URL...]",
+            count=(0, -1),
+            completes="service",
+            flags=(
+                *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "since", "tail")),
+                Flag("format", STRING, "Format output: 'json', or a Go template"),
+            ),
         ),
     ),
 )

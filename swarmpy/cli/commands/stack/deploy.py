@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from swarmpy import compose
+from swarmpy.cli.commands.routes import urls
 from swarmpy.cli.commands.service import image_registry
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
@@ -25,6 +26,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.scope import Scope, is_external
+from swarmpy.model.labels import ROUTES_LABEL
 
 IMAGE_LABEL = "com.docker.stack.image"
 MAX_CONCURRENT_LOOKUPS = 8
@@ -102,6 +104,8 @@ def deploy(parsed: ParsedArgs) -> int:
         releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
     elif not parsed.get_bool("detach"):
         _wait(client, steps, known, quiet=parsed.get_bool("quiet"))
+    if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
+        urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
     return 0
 
 

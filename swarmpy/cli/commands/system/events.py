@@ -6,13 +6,14 @@ import json
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
 from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, filter_query
+from swarmpy.client.frames import read_lines
 from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
 Event = dict[str, Any]
@@ -39,7 +40,7 @@ def events(parsed: ParsedArgs) -> int:
             "--filter scope=local for the events of this node's Engine"
         )
     query = {name: f"{instant // SECOND}.{instant % SECOND:09d}" for name, instant in bounds.items()}
-    for line in _lines(client.stream("/events", {**query, **filter_query(filters), "tasks": "true"})):
+    for line in read_lines(client.stream("/events", {**query, **filter_query(filters), "tasks": "true"})):
         show(json.loads(line))
         sys.stdout.flush()
     if "until" not in bounds:
@@ -78,13 +79,6 @@ def _with_scope(filters: list[tuple[str, str]]) -> list[tuple[str, str]]:
     if any(key == "scope" or (value if key == "type" else key) in _ENGINE_TYPES for key, value in filters):
         return filters
     return [*filters, ("scope", "swarm")]
-
-
-def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    rest = b""
-    for chunk in chunks:
-        *lines, rest = (rest + chunk).split(b"\n")
-        yield from filter(None, lines)
 
 
 def _printer(format_: str) -> Callable[[Event], None]:

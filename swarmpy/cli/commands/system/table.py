@@ -37,9 +37,9 @@ GROUP = CommandGroup(
         ),
         Command(
             "explain",
-            "Explain the placement of a task or service, or why it is not running",
+            "Explain the placement of a task or service, why it is not running, or how a URL is served",
             "swarmpy.cli.commands.system.explain:explain",
-            args="TASK|SERVICE",
+            args="TASK|SERVICE|URL",
             count=(1, 1),
             completes="service",
             flags=(Flag("json", BOOL, "Print the full response as JSON"),),

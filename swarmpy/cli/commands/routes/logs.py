@@ -1,0 +1,64 @@
+"""`swarmpy route logs`: print the access log of the proxies on all nodes."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlencode
+
+from swarmpy.cli.commands.service.logs import parse_since, parse_tail
+from swarmpy.cli.format.human import short_id
+from swarmpy.cli.format.output import echo_lines, echo_verbatim, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
+from swarmpy.client.frames import read_lines
+
+Entry = dict[str, Any]
+_FIELDS = {
+    "Time": "time", "Node": "node_name", "Client": "client", "Method": "method", "Host": "host",
+    "Path": "path", "Status": "status", "Bytes": "bytes", "DurationMs": "duration_ms",
+    "Service": "service_name", "Task": "task",
+}  # fmt: skip
+
+
+def logs(parsed: ParsedArgs) -> int:
+    """Print the requests. Without --follow, the exit code is 1 if a node's log is missing."""
+    show, follow, status = _printer(parsed.get_str("format")), parsed.get_bool("follow"), 0
+    query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
+    query += [("since", parse_since(since))] if (since := parsed.get_str("since")) else []
+    query += [("ref", reference) for reference in parsed.args]
+    for line in read_lines(Client(parsed.host).stream(f"/swarmpy/v1/routes/logs?{urlencode(query)}", {})):
+        entry = json.loads(line)
+        if "error" in entry:
+            warn(f"Warning: the log is incomplete: {entry['error']}")
+            status = 1
+        else:
+            show({name: entry[key] for name, key in _FIELDS.items()})
+            sys.stdout.flush()
+    if follow:
+        raise CommandError("the log ended because the daemon stopped: run the command again with --since")
+    return status
+
+
+def _printer(format_: str) -> Callable[[Entry], None]:
+    if not format_:
+        return lambda entry: echo_lines([_format(entry)])
+    from swarmpy.cli.format.template import Template
+    from swarmpy.gotemplate.values import go_json
+
+    if format_ == "json":
+        return lambda entry: echo_verbatim(go_json(entry))
+    template = Template(format_)
+    return lambda entry: echo_lines([template.render(entry, strict=True)])
+
+
+def _format(entry: Entry) -> str:
+    task = f".{short_id(entry['Task'])}" if entry["Task"] else ""
+    whole, _, fraction = entry["Time"].removesuffix("Z").partition(".")
+    return (
+        f"{whole}.{fraction[:3]:0<3}Z {entry['Node']} {entry['Client']} {entry['Method']} "
+        f"{entry['Host']}{entry['Path']} {entry['Status'] or '-'} {entry['Bytes']}B {entry['DurationMs']}ms "
+        f"{entry['Service'] or '-'}{task}"
+    )

@@ -1,0 +1,48 @@
+"""The end of a deployment: the URLs of its routes, once their first certificates have been issued."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from typing import Any
+
+from swarmpy.cli.commands.routes.handlers import warn_of_certificates
+from swarmpy.cli.format.human import parse_timestamp
+from swarmpy.cli.format.output import align_columns, echo, echo_lines
+from swarmpy.client.api import Client
+
+CERTIFICATE_TIMEOUT = 60.0
+MAX_RETRY_WAIT = 5.0
+"""Seconds to wait for the next attempt. The first often fails because the proxies are only starting."""
+POLL_INTERVAL = 0.5
+_NOTES = {"pending": "(no certificate yet)", "failed": "(no certificate)", "expired": "(certificate expired)"}
+
+
+def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None:
+    """Print the routes of the services with these names. `wait` waits for certificates that are under way."""
+
+    def read() -> list[dict[str, Any]]:
+        return [
+            one for one in client.get("/swarmpy/v1/routes")["routes"] if one["service"]["name"] in services
+        ]
+
+    routes, deadline = read(), time.monotonic() + CERTIFICATE_TIMEOUT
+    if wait and (hosts := _awaited_hosts(routes)):
+        echo(f"Waiting for the certificate of {', '.join(hosts)}")
+        while _awaited_hosts(routes) and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL)
+            routes = read()
+    warn_of_certificates(routes)
+    rows = [
+        [one["service"]["name"], one["url"], _NOTES.get(one["certificate"]["state"], "")] for one in routes
+    ]
+    echo_lines(line.rstrip() for line in align_columns(rows))
+
+
+def _awaited_hosts(routes: list[dict[str, Any]]) -> list[str]:
+    def is_under_way(certificate: dict[str, Any]) -> bool:
+        if certificate["state"] == "failed" and certificate["next_attempt"]:
+            return parse_timestamp(certificate["next_attempt"]) - time.time() < MAX_RETRY_WAIT
+        return bool(certificate["state"] == "pending")
+
+    return sorted({one["host"] for one in routes if is_under_way(one["certificate"])})

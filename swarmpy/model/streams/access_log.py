@@ -1,0 +1,68 @@
+"""The stream kind that reads the access log of a node's proxy.
+
+The manager sends an `AccessLogRequest` as the stream's parameters and gets `AccessLogReply` messages: the
+existing entries, a reply with `live`, and with `follow` the later entries.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import msgspec
+
+READ = "routes.log"
+
+
+@dataclass(frozen=True, slots=True)
+class AccessEntry:
+    """A finished request. `host`, `method` and `path` are the client's text; the query is not logged."""
+
+    at: int
+    """When the request began, in ns since the epoch."""
+    client: str
+    method: str
+    host: str
+    path: str
+    status: int
+    """-1 if the client left before a response."""
+    size: int
+    """Bytes sent to the client."""
+    duration_ms: int
+    service: str = ""
+    """Its name; "" if no route matched."""
+    task_id: str = ""
+    """Empty if the proxy answered."""
+
+
+class Selector(msgspec.Struct, frozen=True):
+    """Selects the requests to a service, or to one of its routes. The service is given by name."""
+
+    service: str
+    host: str = ""
+    path: str = "/"
+
+    def matches(self, entry: AccessEntry) -> bool:
+        """Return whether the entry is selected."""
+        hosts = ("", entry.host, f"*.{entry.host.partition('.')[2]}")
+        under_path = self.path == "/" or f"{entry.path}/".startswith(f"{self.path}/")
+        return entry.service == self.service and self.host in hosts and under_path
+
+
+class AccessLogRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """Without `selectors`, all requests are selected, including those that matched no route."""
+
+    selectors: tuple[Selector, ...] = ()
+    since: int = 0
+    """Leaves out the existing entries that began before this time, in ns since the epoch."""
+    follow: bool = False
+
+    def selects(self, entry: AccessEntry) -> bool:
+        """Return whether the entry is wanted, whatever its time."""
+        return not self.selectors or any(one.matches(entry) for one in self.selectors)
+
+
+class AccessLogReply(msgspec.Struct, frozen=True, kw_only=True):
+    """A batch of entries. `live` marks the end of the existing ones."""
+
+    entries: tuple[AccessEntry, ...] = ()
+    live: bool = False
