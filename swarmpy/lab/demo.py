@@ -1,4 +1,4 @@
-"""Demo of a lab cluster: routing mesh, rolling update, node failures and recovery.
+"""Demo of a lab cluster: routing mesh, rolling update, node failures, recovery, stacks and HTTPS.
 
 python -m swarmpy.lab.demo [--down]      needs root; takes about two minutes
 """
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from swarmpy.lab import interrupts, layout
+from swarmpy.lab import interrupts, layout, pebble
 from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, Lab
@@ -27,8 +27,8 @@ NAME = "demo"
 REPLICAS = 5
 IMAGE, NEW_IMAGE = "registry:5000/web:1", "registry:5000/web:2"
 PORT = 8080
-SAMPLE_STACK = Path(__file__).parents[2] / "deploy/stacks/hello/compose.yaml"
-_HTTP_GET_SCRIPT = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1], timeout=5).read().decode())"
+SAMPLES = Path(__file__).parents[2] / "deploy/stacks"
+SITE = "site.test"
 _STARTED = time.monotonic()
 
 
@@ -127,22 +127,45 @@ def _run_demo(lab: Lab) -> None:
         labs.start(lab, lab.node(name), "node")
     _wait_for("all nodes are Ready", lambda: _all_ready(lab, other))
     _run_and_print(lab, other, "node", "ls")
-    _demo_stack(lab, other)
+    if SAMPLES.exists():  # only in a source checkout
+        _demo_stack(lab, other)
+        _demo_https(lab, other)
 
 
 def _demo_stack(lab: Lab, manager: str) -> None:
-    """Deploy the sample stack, which exists only in a source checkout."""
-    if not SAMPLE_STACK.exists():
-        return
+    """Deploy the sample stack."""
     _log(
         "deploying a stack from a Compose file: a web service with a config and a secret, and a job "
         "that checks it"
     )
     variables = lab.folder / "hello.env"
     variables.write_text(f"IMAGE=registry:5000/busybox\nGREETING_PASSWORD={secrets.token_hex(8)}\n")
-    files = ["-c", os.path.relpath(SAMPLE_STACK), "--env-file", str(variables)]
+    files = ["-c", os.path.relpath(SAMPLES / "hello/compose.yaml"), "--env-file", str(variables)]
     _run_and_print(lab, manager, "stack", "deploy", *files, "hello")
     _run_and_print(lab, manager, "stack", "services", "hello")
+
+
+def _demo_https(lab: Lab, manager: str) -> None:
+    """Deploy a folder from source, and verify its certificate at every node."""
+    _log("deploying a folder with a Dockerfile behind HTTPS, with a certificate from the lab's test CA")
+    variables, root, ca = lab.folder / "site.env", lab.folder / "issuing-root.pem", pebble.of_lab(lab)
+    variables.write_text(f"IMAGE=registry:5000/busybox\nDOMAIN={SITE}\n")
+    files = ["-c", os.path.relpath(SAMPLES / "from-source/compose.yaml"), "--env-file", str(variables)]
+    _run_and_print(lab, manager, "swarm", "update", "--acme-email", "ops@example.com")
+    _run_and_print(lab, manager, "stack", "deploy", "--build", "--quiet", *files, "site")
+    root.write_text(_curl(lab, "--cacert", str(ca.ca_file), ca.root_url))
+
+    def fetch(node: str) -> str:
+        return _curl(lab, "--cacert", str(root), "--connect-to", f"::{node}:", f"https://{SITE}")
+
+    def is_verified(node: str) -> bool:
+        return bool(fetch(node))
+
+    for node in lab.members:
+        wait_until(partial(is_verified, node.name), 60, f"curl cannot verify https://{SITE} at {node.name}")
+        print(f"          {node.name:3} https://{SITE}  ->  {fetch(node.name)}", flush=True)
+    _run_and_print(lab, manager, "route", "ls")
+    _run_and_print(lab, manager, "route", "logs", "--tail", "3")
 
 
 def _demo_routing_mesh(lab: Lab) -> None:
@@ -317,8 +340,13 @@ def _replica_images(lab: Lab, via: str) -> list[str]:
 
 def _http_get(lab: Lab, address: str) -> str:
     """Fetch the published port at `address` from the external client. Returns "" on failure."""
+    return _curl(lab, f"http://{address}:{PORT}/")
+
+
+def _curl(lab: Lab, *args: str) -> str:
+    """Run curl on the external client, and return the body, or "" on failure."""
     command = [sys.executable, "-m", "swarmpy", "lab", "exec", "--name", lab.name, CLIENT, "--"]
-    command += [sys.executable, "-c", _HTTP_GET_SCRIPT, f"http://{address}:{PORT}/"]
+    command += ["curl", "--silent", "--fail", "--max-time", "5", *args]
     return _run_with_timeout(command, 30).stdout.strip()
 
 

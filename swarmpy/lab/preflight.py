@@ -22,6 +22,7 @@ _REQUIRED_PROGRAMS = {
     "iptables": "iptables",
     "docker-registry": "docker-registry",
     "pebble": "pebble",
+    "curl": "curl",
     "busybox": "busybox-static",
     "ip": "iproute2",
     "nft": "nftables",

@@ -1,6 +1,6 @@
-# A web server that is built from this directory:
+# A web server that is built from this directory, and served over HTTPS on every node:
 #
-#     swarmpy stack deploy --build site
+#     DOMAIN=www.example.com swarmpy stack deploy --build site
 services:
   web:
     build:
@@ -8,8 +8,8 @@ services:
       args:
         BASE: ${IMAGE:-busybox}
         GREETING: ${GREETING:-Hello}
-    ports:
-      - "8082:80"
+    x-routes:
+      - ${DOMAIN:-site.test}
     stop_signal: SIGKILL  # as PID 1, httpd ignores SIGTERM
     deploy:
       replicas: 3
