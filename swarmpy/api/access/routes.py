@@ -52,6 +52,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET ~/stacks/{name}/releases", "GET ~/stacks/{name}/releases/{number}", "GET ~/stacks/{name}/diff",
     ),
     **_routes(Rule(LOGS), "GET /services/{id}/logs", "GET /tasks/{id}/logs", "GET /containers/{id}/logs"),
+    **_routes(Rule(LOGS), "GET ~/routes/logs"),
     **_routes(Rule(LOGS, checks.stack), "GET ~/stacks/{name}/logs"),
     **_routes(Rule(READ_VALUES), "GET /containers/{id}/json"),
     **_routes(

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
+from swarmpy.api.context import restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.events import parse_time_filter
 from swarmpy.api.resources.logs import tail_of
@@ -26,8 +27,11 @@ from swarmpy.streams.access_log import AccessLog, Line
 async def stream(request: web.Request, control: ControlPlane) -> web.StreamResponse:
     """Stream the requests to each ?ref=, which names a service or a route, or all requests."""
     state = await control.read_state()
+    selectors = tuple(_selector(state, reference) for reference in request.query.getall("ref", []))
+    if not selectors and restricted_user():  # the state has only that user's services
+        selectors = tuple(Selector(service.name) for service in state.services)
     query = AccessLogRequest(
-        selectors=tuple(_selector(state, reference) for reference in request.query.getall("ref", [])),
+        selectors=selectors,
         since=parse_time_filter(request.query.get("since", ""), "since") or 0,
         follow=body.loose_flag(request, "follow"),
     )
