@@ -26,7 +26,7 @@ missing_packages() {
     local pair
     for pair in dockerd:docker.io docker:docker-cli containerd:containerd runc:runc docker-registry:docker-registry \
         ip:iproute2 nft:nftables iptables:iptables modprobe:kmod \
-        pebble:pebble nsenter:util-linux setsid:util-linux ps:procps; do
+        pebble:pebble curl:curl nsenter:util-linux setsid:util-linux ps:procps; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
     # a kernel of its own for tests; only Debian has it (Ubuntu does not), for this machine type
@@ -182,7 +182,7 @@ install_packages() {
 missing_for_bench() {
     local pair
     for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base strace:strace faketime:faketime \
-        nc.openbsd:netcat-openbsd; do
+        nc.openbsd:netcat-openbsd wrk:wrk; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
 }
@@ -314,8 +314,8 @@ test | vagrant) install_packages missing_for_test ;;
 esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
-if [ "${1:-}" = test ]; then install_traefik; fi
 if [ "${1:-}" = test ]; then install_s3; fi
+if [ "${1:-}" = test ] || [ "${1:-}" = bench ]; then install_traefik; fi
 if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
 if [ "${1:-}" = test ]; then fetch_stock_kernel; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without

@@ -55,6 +55,7 @@ BENCHES = (
     Bench("dashboard", 2, "the dashboard with 1,000 services and 10,000 tasks", trial=("--services", "20", *ONCE)),
     Bench("volumes", 3, "moving a 1 GB volume, compared with tar and nc", trial=("--megabytes", "20", *ONCE)),
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
+    Bench("routes", 4, "routes over TLS, compared with Traefik", trial=("--routes", "5", "--seconds", "1", *ONCE)),
     Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),
     Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),
     Bench("balancer", 2, "load balancer programming and connection setup", trial=(*ONCE, "--connections", "500")),

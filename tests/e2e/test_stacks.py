@@ -12,7 +12,7 @@ import pytest
 
 from swarmpy.lab import nodes
 from tests.e2e.cluster import WEB_1, wait_until
-from tests.plugins.prerequisites import TRAEFIK
+from tests.e2e.traefik import import_traefik
 
 pytestmark = pytest.mark.lab
 
@@ -74,15 +74,8 @@ def files_with(cluster, text):
 @pytest.mark.destructive
 @pytest.mark.usefixtures("patience_with_nodes")
 def test_traefik_stack_serves_requests_with_both_clis(cluster, tmp_path, monkeypatch):
-    loader = re.findall(r"^\s/(\S+)", subprocess.check_output(["ldd", "/bin/sh"], text=True), re.MULTILINE)
-    archive = ["tar", "-ch", "-C", TRAEFIK.parent, "traefik", "-C", "/", *loader]
-    with subprocess.Popen(archive, stdout=subprocess.PIPE) as tar:
-        words = ["import", "--change", 'ENTRYPOINT ["/traefik"]', "-", "localhost/traefik:test"]
-        subprocess.run(
-            ["docker", "-H", cluster.socket("m1", "ENGINE_HOST"), *words], stdin=tar.stdout, check=True
-        )
     for name, value in {
-        "TRAEFIK_IMAGE": "localhost/traefik:test",
+        "TRAEFIK_IMAGE": import_traefik(cluster, "m1"),
         "WHOAMI_IMAGE": WEB_1,
         "PORT": "8090",
     }.items():
