@@ -263,6 +263,20 @@ async def test_a_sticky_client_stays_on_its_version(site, tmp_path):
 
 
 @root
+async def test_a_refused_configuration_is_explained_and_the_last_one_keeps_serving(site, monkeypatch):
+    await site.apply({A: "t1"})
+    workers = await site.workers()
+    with monkeypatch.context() as patch:
+        patch.setattr("swarmpy.adapters.routes.config._HANDOVER_RULES", (" nonsense",))
+        for _ in range(2):
+            with pytest.raises(ProxyError, match="unknown keyword 'nonsense'"):
+                await site.apply({A: "t1", "b.test": "t2"})
+            assert ((await site.get("a.test")).status, await site.workers()) == (200, workers)
+    await site.apply({A: "t1", "c.test,tls=off": "t2"})
+    assert (await site.get("c.test")).status == 200
+
+
+@root
 async def test_it_is_unprivileged_adopted_with_its_certificates_and_restarted(site):
     await site.apply({"a.test": "t1"}, Certificates({"a.test": self_signed("a.test")}))
     master, workers = site.process.pid(), await site.workers()

@@ -1165,7 +1165,12 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 
 @target(_joined("1 ", "-1 ", "web:1 ", "t.80 ", "worker ", " be=", " srv=", "²"))
 def proxy_replies(line: str) -> None:
-    for parse in (proxy_runtime.parse_workers, proxy_runtime.parse_servers, proxy_runtime.parse_sessions):
+    for parse in (
+        proxy_runtime.parse_workers,
+        proxy_runtime.parse_failed_reloads,
+        proxy_runtime.parse_servers,
+        proxy_runtime.parse_sessions,
+    ):
         assert len(parse([line])) <= 1
     assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
     entry = proxy_runtime.parse_access(line)

@@ -117,18 +117,25 @@ class HAProxy:
         return False
 
     async def _reload(self, generation: str) -> None:
-        await _in_thread(self._process.check)
+        """The files are checked only after a failure, because that loads all certificates once more."""
         log = await runtime.ask(self._worker_socket, _SHOW_LOG)
         await self._count()
+        failures = runtime.parse_failed_reloads(await runtime.ask(self._process.socket, "show proc"))
         await _in_thread(self._process.reload)
-        await self._wait_loaded(generation)
+        await self._wait_loaded(generation, failures)
         self._earlier_log += log
 
-    async def _wait_loaded(self, generation: str) -> None:
-        """Wait until the new worker and the master answer. The master ignores signals until then."""
+    async def _wait_loaded(self, generation: str, failures: int = 0) -> None:
+        """Wait until the new worker and the master answer. The master ignores signals until then.
+
+        `failures` is the number of its reloads that had failed before this one.
+        """
         try:
             async with asyncio.timeout(LOAD_TIMEOUT):
-                while not await self._has_loaded(generation):  # noqa: ASYNC110  HAProxy sends no notice
+                while not await self._has_loaded(generation):
+                    if await self._has_failed(failures):
+                        await _in_thread(self._process.check)
+                        raise ProxyError("HAProxy could not start a worker with the new configuration")
                     await asyncio.sleep(POLL_INTERVAL)
         except TimeoutError:
             raise ProxyError(f"HAProxy did not load its configuration within {LOAD_TIMEOUT:g} s") from None
@@ -137,6 +144,13 @@ class HAProxy:
         with suppress(ProxyError):
             pid, loaded = await self._identify()
             return loaded == generation and pid in await self._workers()
+        return False
+
+    async def _has_failed(self, failures: int) -> bool:
+        with suppress(ProxyError):
+            return (
+                runtime.parse_failed_reloads(await runtime.ask(self._process.socket, "show proc")) > failures
+            )
         return False
 
     async def _workers(self) -> list[int]:

@@ -69,6 +69,12 @@ def parse_workers(lines: Sequence[str]) -> list[int]:
     return [int(match[1]) for line in lines if (match := re.match(r"(\d{1,9}) +worker ", line, re.ASCII))]
 
 
+def parse_failed_reloads(lines: Sequence[str]) -> int:
+    """Parse `show proc` into the number of reloads that have failed since the last that did not."""
+    matches = (re.match(r"\d+ +master .*\[failed: ?(\d{1,9})\]", line, re.ASCII) for line in lines)
+    return next((int(match[1]) for match in matches if match), 0)
+
+
 def parse_servers(lines: Sequence[str]) -> dict[ServerKey, bool]:
     """Parse `show servers state` into whether each of the routes' servers is enabled."""
     matches = (re.match(r"\d+ (\S+:\S+) \d+ (\S+) \S+ \d+ (\d+) ", line) for line in lines)
