@@ -28,6 +28,7 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.docker.task_access import EngineTaskAccess
+from swarmpy.adapters.doctor import DoctorCommand
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.gc_tuning import GcTuner
 from swarmpy.adapters.images.engine import DockerImages
@@ -44,6 +45,7 @@ from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
+from swarmpy.adapters.notifications.messenger import AppriseMessenger
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
@@ -129,6 +131,8 @@ class SystemDependencies:
         self.engine = DockerEngine(engine_url)
         self.volumes = EngineVolumes(self.engine.client)
         self.acme = AcmeClient()
+        self.doctor = DoctorCommand(socket)
+        self.messenger = AppriseMessenger()
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
@@ -301,7 +305,7 @@ async def serve(
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
         node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images,
-        restic=lambda: deps.restic,
+        restic=lambda: deps.restic, messenger=deps.messenger,
     )  # fmt: skip
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)

@@ -19,6 +19,7 @@ print(*sys.modules)
 """
 ON_DEMAND = {
     "acme",
+    "apprise",
     "docker",
     "lexicon",
     "prometheus_client",
@@ -29,6 +30,7 @@ ON_DEMAND = {
     "swarmpy.lab",
     "swarmpy.model.labels.routes",
     "swarmpy.model.routes",
+    "swarmpy.plan.notifications",
     "swarmpy.plan.problems",
     "swarmpy.plan.routes",
     "swarmpy.sim",

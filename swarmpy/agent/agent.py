@@ -259,6 +259,10 @@ class Agent:
         """The error from a leader that does not know this node, or ""."""
         return self._session.unknown_node_error
 
+    def serve_streams(self, handlers: dict[str, StreamHandler]) -> None:
+        """Serve further kinds of streams, which need none of the agent's parts."""
+        self._streams.add(handlers)
+
     def metrics(self, manager: ManagerMetrics | None) -> NodeMetrics:
         """Return the agent's measurements, together with those of the node's manager."""
         lost = len(self._lost_peers())

@@ -38,10 +38,14 @@ class StreamServer:
     """Serves stream requests, each in its own asyncio task. `handlers` are keyed by kind."""
 
     def __init__(self, transport: RpcTransport, handlers: Mapping[str, StreamHandler]) -> None:
-        self._transport, self._handlers = transport, handlers
+        self._transport, self._handlers = transport, dict(handlers)
         self._streams: dict[str, asyncio.Task[None]] = {}
         self._open: Counter[str] = Counter()
         """The number of streams by kind in `OWN_LIMITS`, and under "" of all other kinds."""
+
+    def add(self, handlers: Mapping[str, StreamHandler]) -> None:
+        """Serve these kinds too."""
+        self._handlers.update(handlers)
 
     def start(self, request: StreamRequest) -> None:
         """Start serving a request, unless it is already being served."""

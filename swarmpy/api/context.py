@@ -21,6 +21,7 @@ from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode
 from swarmpy.ports.audit import current_user
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.notifications import Messenger
 from swarmpy.ports.restic import Restic
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
@@ -74,6 +75,7 @@ class ApiContext:
     state_dir: Path | None = None
     images: ImagePorts | None = None
     restic: Callable[[], Restic | None] = lambda: None
+    messenger: Messenger | None = None
 
     def control(self) -> ControlPlane:
         """Return the control plane, whose state has only what the request's user may see. Raises HttpError

@@ -27,6 +27,7 @@ from swarmpy.api.resources.ca import CaApi
 from swarmpy.api.resources.canary import CanaryApi
 from swarmpy.api.resources.certificates import CertificatesApi
 from swarmpy.api.resources.cron import JobRunsApi
+from swarmpy.api.resources.doctor import DoctorApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
 from swarmpy.api.resources.grants import GrantsApi
@@ -35,6 +36,7 @@ from swarmpy.api.resources.info import InfoApi
 from swarmpy.api.resources.logs import LogsApi
 from swarmpy.api.resources.networks import NetworksApi
 from swarmpy.api.resources.nodes import NodesApi
+from swarmpy.api.resources.notifications import NotificationsApi
 from swarmpy.api.resources.progress import ProgressApi
 from swarmpy.api.resources.rebalance import RebalanceApi
 from swarmpy.api.resources.routes import RoutesApi
@@ -58,6 +60,7 @@ from swarmpy.api.users.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.notifications import Messenger
 from swarmpy.ports.restic import Restic
 
 log = logging.getLogger("swarmpy.api")
@@ -89,7 +92,7 @@ def engine_path(url: str) -> str:
 class ApiServer:
     """The node's API server. `engine_url` is the Engine's socket, as unix:///PATH."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  keyword-only ports
         self,
         local: LocalNode,
         engine_url: str,
@@ -100,11 +103,20 @@ class ApiServer:
         images: ImagePorts | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
         listener: ListenerSettings | None = None,
+        messenger: Messenger | None = None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
         self._context = ApiContext(
-            local, self._engine, clock, entropy, self._events.watch, state_dir, images=images, restic=restic
+            local,
+            self._engine,
+            clock,
+            entropy,
+            self._events.watch,
+            state_dir,
+            images=images,
+            messenger=messenger,
+            restic=restic,
         )
         self.metrics = MetricsApi(local)
         self._remote = RemoteContainers(self._context)
@@ -213,6 +225,8 @@ class ApiServer:
             RebalanceApi(context),
             CanaryApi(context),
             SummaryApi(context),
+            NotificationsApi(context),
+            DoctorApi(context),
             StatsApi(context),
             TrafficApi(context),
             VolumesApi(context),

@@ -22,6 +22,8 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
+from swarmpy.manager.notifications.parts import ManagerParts, NotifierPorts
+from swarmpy.manager.notifications.watch import Notifications
 from swarmpy.manager.releases import IDLE_TIMEOUT, ReleaseDriver
 from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.store import Store
@@ -94,6 +96,7 @@ class Manager:
         instance: int = 0,
         blobs: BlobStore | None = None,
         acme: Acme | None = None,
+        notifications: NotifierPorts | None = None,
     ) -> None:
         self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
         self._log, self._store, self._transport = log, store, transport
@@ -118,6 +121,8 @@ class Manager:
             log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
+        parts = ManagerParts(self._node_id, log, store, self._writer, self.control, transport, clock)
+        self._notifications = Notifications(parts, notifications) if notifications else None
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -173,6 +178,8 @@ class Manager:
         on_call("node.probe", self._reachability.serve)
         if self._images is not None:
             on_call("image.request", self._images.serve_request)
+        if self._notifications is not None:
+            on_call("notify.outage", self._notifications.serve_outage)
         on_channel("stream.attach", self._streams.serve_attach)
         on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
@@ -194,6 +201,8 @@ class Manager:
         self._task = context.run(asyncio.create_task, self._follow_leadership(), name="leadership")
         if self._images is not None:
             context.run(self._images.start, self._store)
+        if self._notifications is not None:
+            self._notifications.start()
 
     async def force_new_cluster(self) -> None:
         """Restart as the only manager of the cluster. Raises RaftError if there is no state to keep."""
@@ -207,6 +216,8 @@ class Manager:
         """Stop the leader services and the Raft log."""
         if self._images is not None:
             await self._images.stop()
+        if self._notifications is not None:
+            await self._notifications.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import (
+    Alert,
     Attachment,
     Certificate,
     Cluster,
@@ -20,7 +21,9 @@ from swarmpy.model.objects import (
     Image,
     InternalCA,
     NodeDescription,
+    Notification,
     RebalanceStatus,
+    Receiver,
     Release,
     RootRotation,
     Task,
@@ -598,6 +601,57 @@ ServiceCommand = (
     | DecideCanary
 )
 
+
+class AddReceiver(Command, frozen=True, kw_only=True, tag="add-receiver"):
+    """POST /swarmpy/v1/receivers. The caller generates the ID. The default name is its service's."""
+
+    receiver: Receiver
+
+
+class RemoveReceiver(Command, frozen=True, kw_only=True, tag="remove-receiver"):
+    """DELETE /swarmpy/v1/receivers/{id}."""
+
+    id: str
+
+
+class RecordAlerts(Command, frozen=True, kw_only=True, tag="record-alerts"):
+    """Replace the alerts of a receiver at `version`, and queue the messages that report the difference."""
+
+    id: str
+    version: int
+    alerts: tuple[Alert, ...]
+    messages: tuple[Notification, ...] = ()
+
+
+class ClaimDelivery(Command, frozen=True, kw_only=True, tag="claim-delivery"):
+    """Record that the manager `sender` is about to send the first message of a receiver at `version`."""
+
+    id: str
+    version: int
+    sender: str
+
+
+class RecordDelivery(Command, frozen=True, kw_only=True, tag="record-delivery"):
+    """Record that a receiver has accepted its message `number`, or why it has not. Idempotent."""
+
+    id: str
+    number: int
+    sender: str
+    error: str = ""
+
+
+class RecordOutage(Command, frozen=True, kw_only=True, tag="record-outage"):
+    """Record that quorum was lost, and which receivers (IDs) were sent `message` at the time. Idempotent."""
+
+    since: int
+    message: Notification
+    told: tuple[str, ...] = ()
+
+
+DeliveryCommand = RecordAlerts | ClaimDelivery | RecordDelivery | RecordOutage
+
+ReceiverCommand = AddReceiver | RemoveReceiver | DeliveryCommand
+
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
@@ -649,6 +703,7 @@ AnyCommand = (
     | CertificateCommand
     | UserCommand
     | UpdateGrants
+    | ReceiverCommand
     | StartRelease
     | AdvanceRelease
 )

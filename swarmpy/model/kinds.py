@@ -19,6 +19,7 @@ from swarmpy.model.objects import (
     Network,
     Node,
     Object,
+    Receiver,
     Release,
     ReleaseSpec,
     Secret,
@@ -93,7 +94,7 @@ def _service_references(item: Service) -> Iterator[Reference]:
         yield from template_references(item.requested.view.task_template)
 
 
-def _by_name(item: Service | Network | Secret | Config | User) -> tuple[str, ...]:
+def _by_name(item: Service | Network | Secret | Config | User | Receiver) -> tuple[str, ...]:
     return (item.name.lower(),)
 
 
@@ -189,6 +190,9 @@ CERTIFICATE: Kind[Certificate] = Kind(
     indexes={"host": lambda item: (item.host,)},
     redacted=("key", "order_key"),
 )
+RECEIVER: Kind[Receiver] = Kind(
+    "receiver", Receiver, lambda item: item.name, indexes={NAME_INDEX: _by_name}, redacted=("url",)
+)
 USER: Kind[User] = Kind(
     "user",
     User,
@@ -225,6 +229,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         USER,
         GRANTS,
         SNAPSHOT,
+        RECEIVER,
     )
 }
 """By name, in the order in which snapshots store them."""

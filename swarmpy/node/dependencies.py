@@ -27,7 +27,9 @@ from swarmpy.ports import (
 from swarmpy.ports.acme import Acme
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
+from swarmpy.ports.doctor import HostDoctor
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.notifications import Messenger
 from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
 
@@ -86,6 +88,14 @@ class NodeDependencies(Protocol):
     @property
     def restic(self) -> Restic | None:
         """Access to repositories of snapshots. Read it only when it is needed, because that imports it."""
+
+    @property
+    def doctor(self) -> HostDoctor | None:
+        """The checks of `swarmpy doctor`; None in the simulator, whose nodes have no host to check."""
+
+    @property
+    def messenger(self) -> Messenger:
+        """Sends a manager's notifications."""
 
     @property
     def sockets(self) -> Sockets:

@@ -13,8 +13,10 @@ from typing import Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
+from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.manager.manager import Manager
+from swarmpy.manager.notifications.parts import NotifierPorts
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
@@ -107,7 +109,7 @@ class ClusterMember:
         """Current errors, by background task name."""
 
     def _make_agent(self, deps: NodeDependencies, record: MembershipRecord) -> Agent:
-        return Agent(
+        agent = Agent(
             node_id=record.node_id,
             cluster_id=record.cluster_id,
             engine=deps.engine,
@@ -132,6 +134,8 @@ class ClusterMember:
             on_removed=self._on_removed,
             on_duplicate=self._on_duplicate,
         )
+        agent.serve_streams(doctor_handlers(deps.doctor, deps.clock))
+        return agent
 
     @property
     def record(self) -> MembershipRecord:
@@ -376,6 +380,7 @@ class ClusterMember:
             instance=self._claim().instance,
             blobs=self._deps.images.store if self._deps.images else None,
             acme=self._deps.acme,
+            notifications=NotifierPorts(self._deps.messenger, self._deps.disk),
         )
         manager.register()
         if not self._listening:

@@ -23,6 +23,7 @@ from swarmpy.model.objects import (
     Image,
     Network,
     Node,
+    Receiver,
     Release,
     Service,
     StackGrants,
@@ -69,6 +70,7 @@ ROUTINE_COMMANDS = (
     c.AutoscaleService,
     c.DecideCanary,
     c.RecordCertificate,
+    c.DeliveryCommand,
     c.StartRelease,
     c.AdvanceRelease,
 )
@@ -195,9 +197,19 @@ def _describe_change(
         case Release() if new and new.state == "failed" and (old is None or old.state != "failed"):
             fields = {"stack": new.stack, "release": new.number, "services": ",".join(new.failed)}
             return [AuditEntry("release failed", fields, warning=True)]
-        case Network() | StoredFile():
-            return _named_object(state, old, new)
+        case Network() | StoredFile() | Receiver() as item:
+            return _receiver(old, new) if isinstance(item, Receiver) else _named_object(state, old, new)
     return []
+
+
+def _receiver(old: Any, new: Any) -> Iterator[AuditEntry]:
+    if old is None or new is None:
+        fields: Fields = {
+            "receiver": (new or old).name,
+            "id": (new or old).id,
+            "service": (new or old).service,
+        }
+        yield AuditEntry("receiver added" if new else "receiver removed", fields)
 
 
 def _task_failure(state: ClusterState, task: Task) -> AuditEntry:

@@ -66,6 +66,8 @@ VOLUME_MOVES = Feature("volume moves by the leader", 2)
 VOLUME_RESTORES = Feature("restores from snapshots", 2)
 PULL_TASKS = Feature("pulls before a stop-first update", 2)
 VOLUME_SURVEYS = Feature("volume surveys", 2)
+DOCTOR = Feature("reports of a node's own checks", 2)
+NOTIFICATIONS = Feature("notifications", 2)
 ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
 USERS = Feature("users and the API listener", 2)
@@ -118,6 +120,7 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.RunJob: JOBS,
     commands.RestoreVolumes: VOLUME_RESTORES,
     commands.CancelRestore: VOLUME_RESTORES,
+    commands.AddReceiver: NOTIFICATIONS,
     commands.StartRelease: RELEASES,
     commands.RestartService: RESTARTS,
     commands.RebalanceServices: REBALANCE,

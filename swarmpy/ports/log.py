@@ -193,6 +193,9 @@ class ReplicatedLog(Protocol):
         The log must be stopped. Raises RaftError if there is nothing to recover.
         """
 
+    def request_snapshot(self) -> None:
+        """Take a snapshot soon. It is all that a member knows after a restart, until there is a leader."""
+
     async def reencrypt(self) -> None:
         """Rewrite this member's files with the encryptor's current key, while the log keeps running.
 

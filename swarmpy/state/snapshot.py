@@ -23,6 +23,7 @@ from swarmpy.model.objects import (
     Network,
     Node,
     Object,
+    Receiver,
     Release,
     ReleaseSpec,
     Secret,
@@ -67,6 +68,7 @@ class ClusterState:
     volumes: Table[Volume] = field(default_factory=Table)
     images: Table[Image] = field(default_factory=Table)
     certificates: Table[Certificate] = field(default_factory=Table)
+    receivers: Table[Receiver] = field(default_factory=Table)
     users: Table[User] = field(default_factory=Table)
     grants: Table[StackGrants] = field(default_factory=Table)
     releases: Table[Release] = field(default_factory=Table)

@@ -69,6 +69,12 @@ async def volumes(upstream: Upstream) -> Json:
     return {"volumes": rows, "unreachable": listed["unreachable"]}
 
 
+async def doctor(upstream: Upstream) -> Json:
+    """Return the report of `swarmpy doctor --cluster`."""
+    report: Json = await upstream.get("/swarmpy/v1/doctor")
+    return report
+
+
 async def _update(upstream: Upstream, path: str, edit: Callable[[Json], None], **query: str) -> Json:
     """Read a service or node, edit it and write its spec back. Starts again if it changed in between."""
     attempts = UPDATE_ATTEMPTS
@@ -143,6 +149,7 @@ QUERIES: dict[str, Query] = {
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
     "volumes": volumes,
+    "doctor": doctor,
 }
 ACTIONS: dict[str, Action] = {
     "services/{id}/scale": scale,

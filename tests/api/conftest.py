@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from swarmpy.adapters.notifications.messenger import AppriseMessenger
 from swarmpy.api.server import ApiServer
 from swarmpy.api.users.settings import ListenerSettings
 from tests.api.engine import FakeEngine
@@ -68,7 +69,12 @@ async def rig(listener_settings: ListenerSettings) -> AsyncIterator[Rig]:
     local.engine_networks = engine.networks
     clock = FakeClock()
     server = ApiServer(
-        local, f"unix://{engine.path}", clock=clock, entropy=FakeEntropy(), listener=listener_settings
+        local,
+        f"unix://{engine.path}",
+        clock=clock,
+        entropy=FakeEntropy(),
+        listener=listener_settings,
+        messenger=AppriseMessenger(),
     )
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))

@@ -52,6 +52,7 @@ BENCHES = (
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("releases", 1, "memory for the release history of 100 stacks", trial=("--stacks", "2")),
+    Bench("doctor", 1, "doctor --cluster with 50 nodes and 2,000 tasks", trial=("--nodes", "5", "--tasks", "100", *ONCE)),
     Bench("dashboard", 2, "the dashboard with 1,000 services and 10,000 tasks", trial=("--services", "20", *ONCE)),
     Bench("volumes", 3, "moving a 1 GB volume, compared with tar and nc", trial=("--megabytes", "20", *ONCE)),
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),

@@ -21,7 +21,7 @@ from tests.web.conftest import serve, update_service
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
-SECTIONS = ("Overview", "Nodes", "Stacks", "Services", "Networks", "Volumes", "Secrets", "Events")
+SECTIONS = ("Overview", "Nodes", "Stacks", "Services", "Networks", "Volumes", "Secrets", "Events", "Doctor")
 HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
 ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
 
@@ -73,6 +73,22 @@ async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page)
         for section in SECTIONS:
             await go(page, section)
             assert await fits_the_screen(page), section
+
+
+async def test_doctor_shows_findings_with_their_fixes_and_checks_again(rig: Rig, page: Page) -> None:
+    await rig.create(
+        TaskTemplate={"ContainerSpec": {"Image": "i"}, "Placement": {"Constraints": ["node.hostname==host2"]}}
+    )
+    async with serve(rig) as url:
+        await page.goto(url)
+        await page.get_by_role("link", name="Check for risks").click()
+        finding = page.get_by_role("listitem").filter(has_text="Would stay down: constraint")
+        await expect(finding).to_contain_text("Without host2, 0 of 2 tasks would run")
+        await expect(finding).to_contain_text("Fix: let another node satisfy its constraints")
+        await expect(page.locator("main footer")).to_contain_text("reservations")
+        await update_service(rig, "web", Mode={"Replicated": {"Replicas": 0}})
+        await page.get_by_role("button", name="Check again").click()
+        await expect(finding).to_have_count(0)
 
 
 async def test_keyboard_filter_and_focus_across_live_updates(rig: Rig, page: Page) -> None:

@@ -67,6 +67,7 @@ class Driver:
         self._background: set[asyncio.Task[None]] = set()
         self._snapshotting = self._reading_blob = False
         self._snapshot_retry_at = 0.0
+        self._snapshot_wanted_at = 0
         self._size_at_snapshot = core.log.size
         self._dialed_membership: tuple[int, Membership] | None = None
         self._stopping = False
@@ -300,11 +301,17 @@ class Driver:
 
     # -------------------------------------------------- snapshots
 
+    def request_snapshot(self) -> None:
+        """Make a snapshot due until one has the entries that are applied now."""
+        self._snapshot_wanted_at = self.core.applied_index
+        self._wake.set()
+
     def _snapshot_if_due(self) -> None:
         core = self.core
         entries = core.applied_index - core.log.snapshot_index
         grown = core.log.size - self._size_at_snapshot
         due = entries >= self._snapshot_entries or (entries > 0 and grown > self._settings.snapshot_bytes)
+        due = due or core.log.snapshot_index < self._snapshot_wanted_at
         if due and not self._snapshotting and core.now >= self._snapshot_retry_at:
             self._snapshotting = True
             index = core.applied_index

@@ -200,6 +200,11 @@ class RaftLog:
         image = LogImage(first.term, None, ((NO_OP, index, first.term),), index)
         await self._disks[0].run_blocking(lambda: store.create(image))
 
+    def request_snapshot(self) -> None:
+        """Take a snapshot soon, unless the last one has all applied entries."""
+        if self._driver is not None:
+            self._driver.request_snapshot()
+
     async def reencrypt(self) -> None:
         """Rewrite the snapshots and the journal with the current key; see `ReplicatedLog`."""
         driver = self._driver

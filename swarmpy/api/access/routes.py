@@ -93,6 +93,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "POST /containers/create", "GET /containers/json",
         "GET /containers/{id}/top",  # the Engine passes its arguments to the node's ps
         "POST ~/backup", "POST ~/restore", "POST ~/reconnect", "GET ~/ca", "GET|POST ~/acme",
+        "GET ~/doctor", "GET|POST ~/receivers", "DELETE ~/receivers/{id}", "POST ~/receivers/{id}/test",
         "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
         "POST ~/images/push",  # it takes any image from the manager's Engine

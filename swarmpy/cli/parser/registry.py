@@ -18,6 +18,10 @@ GROUPS = {
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Troubleshoot overlay networks", "swarmpy.cli.commands.network.doctor_table"),
     "node": ("Manage nodes", "swarmpy.cli.commands.node.table"),
+    "notify": (
+        "Send the cluster's problems to chat, mail or webhooks",
+        "swarmpy.cli.commands.notifications.table",
+    ),
     "route": ("Show the HTTP routes of services", "swarmpy.cli.commands.routes.table"),
     "secret": ("Manage secrets", "swarmpy.cli.commands.secrets_configs.table:SECRET"),
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
@@ -52,7 +56,7 @@ TOP_LEVEL = {
         "swarmpy.cli.commands.task_access.table",
     ),
     "dashboard": ("Serve a web UI for the cluster on this machine", "swarmpy.cli.commands.system.table"),
-    "doctor": ("Check the health of this host and its node", "swarmpy.cli.commands.system.table"),
+    "doctor": ("Check the health of this host, or of the whole cluster", "swarmpy.cli.commands.system.table"),
     "install": (
         "Install the daemon as a systemd service, or upgrade it",
         "swarmpy.cli.commands.system.table",

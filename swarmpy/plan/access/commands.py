@@ -148,6 +148,8 @@ RULES: dict[type[c.Command], Rule] = {
     **dict.fromkeys((c.ReportTasks, c.AdoptTask, c.AttachContainer, c.DetachContainer), admin_only),
     **dict.fromkeys((c.AutoscaleService, c.AdvanceRelease, c.ReportMove, c.ReportSurvey), admin_only),
     **dict.fromkeys((c.RestoreVolumes, c.CancelRestore, c.AdvanceRestores, c.ReportRestore), admin_only),
+    **dict.fromkeys((c.AddReceiver, c.RemoveReceiver, c.RecordAlerts, c.RecordOutage), admin_only),
+    **dict.fromkeys((c.ClaimDelivery, c.RecordDelivery), admin_only),
     c.PruneImages: admin_only,
 }
 """A command that is not listed is for admins only."""

@@ -113,6 +113,7 @@ SELECTORS: dict[str, Selector | None] = {
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
     "guest": lambda _: (),
     "user": None,
+    "receiver": None,
     "snapshot": None,
 }
 """By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of

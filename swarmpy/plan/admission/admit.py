@@ -94,7 +94,10 @@ def _admit_service(now: int, state: ClusterState, command: c.ServiceCommand) -> 
 
 
 def _admit_cluster(
-    now: int, state: ClusterState, command: c.ClusterCommand | c.NodeCommand, voters: Mapping[str, bool]
+    now: int,
+    state: ClusterState,
+    command: c.ClusterCommand | c.NodeCommand | c.ReceiverCommand,
+    voters: Mapping[str, bool],
 ) -> tuple[list[Change], c.Result]:
     match command:
         case c.InitCluster():
@@ -109,6 +112,10 @@ def _admit_cluster(
             return ca_rotation.confirm(now, state, command)
         case c.UpdateAcme() | c.CreateInternalCA() | c.RecordCertificate():
             return certificates.admit(state, command)
+        case _ if isinstance(command, c.ReceiverCommand):
+            from swarmpy.plan.notifications import admission
+
+            return admission.admit(now, state, command)
         case _:
             return _admit_node(now, state, command, voters)
 

@@ -16,6 +16,7 @@ DAY = 24 * HOUR
 Severity = Literal["critical", "warning", "note"]
 SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
 """Worst first."""
+NOTIFY_DELAY = 30 * SECOND
 EVENT_LIFETIME = DAY
 """How long a one-off event counts as a problem."""
 
@@ -55,7 +56,7 @@ class Problem:
     """The stack that it concerns, if only one."""
     node_id: str = ""
     """The node whose loss would explain it. While that node is down, it is part of the node's message."""
-    delay: int = 30 * SECOND
+    delay: int = NOTIFY_DELAY
     """How long it must last before it is notified."""
     occurred_at: int = 0
     """For a one-off event, when it happened (cluster time). That is notified at once, and has no end."""

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 
-from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Node
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Node, Service
 from swarmpy.plan.features import stall_reason
-from swarmpy.plan.problems.model import Facts, Problem, Status
+from swarmpy.plan.problems.model import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
 from swarmpy.state.snapshot import ClusterState
+
+UNDECIDED_DELAY = 2 * MINUTE
+"""The delay for a node that is neither ready nor down. It is usually one or the other within seconds."""
+SHUTDOWN_TIME = 3 * MINUTE
+"""Tasks that stopped this shortly before their node went down were stopped for its shutdown."""
 
 
 def managers_of(state: ClusterState) -> list[Node]:
@@ -76,7 +81,25 @@ def node_problems(facts: Facts) -> Iterator[Problem]:
             detail=status.detail,
             fix=fix,
             link=f"nodes/{node.id}",
+            delay=NOTIFY_DELAY if node.status.state in (NodeState.READY, NodeState.DOWN) else UNDECIDED_DELAY,
         )
+
+
+def services_lost_with(state: ClusterState, node: Node) -> list[Service]:
+    """Return the services that had a task or current data on a node when it went down."""
+    keys = {
+        task.service_id
+        for task in (state.task_map_on(node.id) or {}).values()
+        if task.status.state <= TaskState.RUNNING
+        or (
+            node.view.availability != "drain"
+            and task.status.state == TaskState.SHUTDOWN
+            and task.state_since > node.status.since - SHUTDOWN_TIME
+        )
+    }
+    names = {user.service for volume in state.volumes_on(node.id) for user in volume.users}
+    found = (*map(state.services.get, sorted(keys)), *map(state.service_named, sorted(names)))
+    return list({service.id: service for service in found if service}.values())
 
 
 def quorum_problems(facts: Facts) -> Iterator[Problem]:

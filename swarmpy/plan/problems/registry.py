@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.plan.problems import certificates, nodes, services
+from swarmpy.plan.problems import certificates, disks, nodes, receivers, services
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
 Source = Callable[[Facts], Iterable[Problem]]
@@ -12,12 +12,14 @@ Source = Callable[[Facts], Iterable[Problem]]
 PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
+    disks.disk_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,
     services.release_problems,
     certificates.route_problems,
     certificates.identity_problems,
+    receivers.receiver_problems,
 )
 """What is wrong now. These run several times a second, so they must not visit every task."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from operator import is_
 from typing import Literal
 
 from swarmpy.model.lifecycle import TaskState
@@ -20,6 +21,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.problems.model import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
+from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.snapshot import ClusterState
@@ -152,13 +154,34 @@ def _why_stopped(now: int, tasks: Sequence[Task], live: Sequence[Task], wanted: 
     return f"no task has started within {START_LIMIT // MINUTE} minutes; one is {first.status.state.api_name}"
 
 
-def statuses_of(now: int, state: ClusterState) -> dict[str, Status]:
-    """Return the status of each service, by ID."""
-    return {service.id: assess(now, state, service).status for service in state.services}
+class StatusCache:
+    """The status of each service. Only those that may have changed are assessed again."""
+
+    def __init__(self) -> None:
+        self.statuses: dict[str, Status] = {}
+        self._sources: dict[str, tuple[object, ...]] = {}
+
+    def refresh(self, now: int, state: ClusterState) -> Iterator[None]:
+        """Bring `statuses` up to date, yielding after each service so that other work can run."""
+        for key in self.statuses.keys() - state.services.rows.keys():
+            del self.statuses[key]
+            self._sources.pop(key, None)
+        for key, service in state.services.rows.items():
+            sources = (service, state.task_map_of(key), state.nodes if service.view.is_global else None)
+            if key in self._sources and all(map(is_, sources, self._sources[key])):
+                continue
+            health = assess(now, state, service)
+            self.statuses[key] = health.status
+            self._sources.pop(key, None)
+            if not health.volatile:
+                self._sources[key] = sources
+            yield
 
 
 def service_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the services that are down, failing or stuck."""
+    down = (node for node in facts.state.nodes if not is_reachable(node))
+    lost_on = {service.id: node.id for node in down for service in services_lost_with(facts.state, node)}
     for key, status in facts.statuses.items():
         if status.severity is None or status.label == LAST_RUN_FAILED:
             continue
@@ -175,20 +198,8 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             fix=f"see 'swarmpy explain {service.name}'",
             link=f"services/{key}",
             stack=history.stack_of(service),
-            node_id="" if status.label == "Failing" else _lost_node(facts.state, service),
+            node_id="" if status.label == "Failing" else lost_on.get(key, ""),
         )
-
-
-def _lost_node(state: ClusterState, service: Service) -> str:
-    """Return the ID of a node that went down with a task or a volume of the service, or ""."""
-    for node in state.nodes:
-        if is_reachable(node):
-            continue
-        lost = (task for task in state.tasks_on(node.id) if task.status.state <= TaskState.RUNNING)
-        users = (user.service for volume in state.volumes_on(node.id) for user in volume.users)
-        if any(task.service_id == service.id for task in lost) or service.name in users:
-            return node.id
-    return ""
 
 
 def job_problems(facts: Facts) -> Iterator[Problem]:

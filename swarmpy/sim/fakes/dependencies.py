@@ -148,6 +148,8 @@ class SimDependencies:
         self.engine = machine.make_engine()
         self.images = None
         self.acme = machine.sim.acme
+        self.doctor = None
+        self.messenger = machine.sim.messenger
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = self.restic = None
         self.sockets = machine.make_sockets()

@@ -16,6 +16,7 @@ from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.kernel import MTU, Kernel
 from swarmpy.sim.fakes.libnetwork import Libnetwork
+from swarmpy.sim.fakes.notifications import SimMessenger
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import VolumeStorage
@@ -215,6 +216,7 @@ class Simulation:
         self.trace = Trace(lambda: self.loop.now, max_lines=trace_lines, sink=sink)
         self.net = SimNet(self.loop, f"{seed} net", self.trace)
         self.acme = SimAcme(SimClock(lambda: self.loop.now).now)
+        self.messenger = SimMessenger()
         self.fault_rng = self.make_rng("faults")
         self.machines: dict[str, SimMachine] = {}
         self.address_changes = 0

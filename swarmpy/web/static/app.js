@@ -12,6 +12,7 @@ import { problems } from "./health.js";
 import { icon } from "./icons.js";
 import { listenForKeys, showShortcuts } from "./keyboard.js";
 import { connect, onRefresh, refresh, store } from "./store.js";
+import { doctorView } from "./views/doctor.js";
 import { eventsView } from "./views/events.js";
 import { networksView } from "./views/networks.js";
 import { nodesView, nodeView } from "./views/nodes.js";
@@ -31,6 +32,7 @@ const SECTIONS = [
   { path: "volumes", title: "Volumes", key: "v", list: volumesView },
   { path: "secrets", title: "Secrets", key: "c", list: secretsView },
   { path: "events", title: "Events", key: "e", list: eventsView },
+  { path: "doctor", title: "Doctor", key: "d", list: doctorView },
 ];
 const PROBLEMS = {
   token: ["Access token needed", "Open the full URL that “swarmpy dashboard” printed. It changes at every start."],

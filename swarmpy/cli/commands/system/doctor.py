@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from swarmpy.cli.commands.system import cluster_doctor
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, is_tcp, resolve_host, socket_path
@@ -25,6 +26,10 @@ ENGINE_HOST = "unix:///var/run/docker.sock"
 
 def doctor(parsed: ParsedArgs) -> int:
     """Print the findings. Exits 1 if any is an error."""
+    if parsed.args and not parsed.get_list("without"):
+        raise CommandError("'swarmpy doctor' takes nodes only after --without")
+    if parsed.get_bool("cluster") or parsed.get_list("without"):
+        return cluster_doctor.doctor(parsed)
     if is_tcp(parsed.host):
         raise CommandError(
             "`swarmpy doctor` examines a machine, which tcp:// gives no access to: use -H ssh://HOST, or "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FILTERS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, STRING, UINT, choice
+from swarmpy.cli.parser.values import BOOL, LIST, STRING, UINT, choice
 
 _DRY_RUN = Flag("dry-run", BOOL, "Print the changes without making them")
 
@@ -67,9 +67,20 @@ GROUP = CommandGroup(
         ),
         Command(
             "doctor",
-            "Check the health of this host and its node",
+            "Check the health of this host, or of the whole cluster",
             "swarmpy.cli.commands.system.doctor:doctor",
-            flags=(Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),),
+            args="[NODE...]",
+            count=(0, -1),
+            completes="node",
+            flags=(
+                Flag(
+                    "cluster",
+                    BOOL,
+                    "Check the whole cluster, and whether it would survive the loss of a node",
+                ),
+                Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),
+                Flag("without", LIST, "Only check the loss of this node, together with any further NODEs"),
+            ),
         ),
         Command(
             "install",

@@ -90,7 +90,7 @@ function problemsCard(listing) {
       badge(problem),
     );
   const allClear = h("div.ok", empty("check", "No problems", "Failing services and unreachable nodes appear here."));
-  return card("Problems", null, shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
+  return card("Problems", more("doctor", "Check for risks"), shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
 }
 
 function rolloutsCard() {

@@ -1,0 +1,28 @@
+"""Runs one of swarmpy's modules in a short-lived process, so that the daemon need not import it."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+
+
+async def run_module(module: str, *args: str, stdin: bytes = b"", timeout: float) -> bytes:
+    """Return the standard output of `python -m module`. Raises OSError or TimeoutError.
+
+    Its error output is discarded, since a traceback may quote its input.
+    """
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-m", module, *args),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.DEVNULL,
+    )
+    try:
+        async with asyncio.timeout(timeout):
+            return (await process.communicate(stdin))[0]
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()

@@ -1,0 +1,99 @@
+"""The report of `swarmpy doctor --cluster`: problems, risks, the nodes' own findings and simulated losses."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Generator, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from swarmpy.api import lookup
+from swarmpy.api.render import Json
+from swarmpy.api.summary import problem_row
+from swarmpy.model.objects import Node
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.doctor import KIND, Report, Time
+from swarmpy.plan import features
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problems import survival
+from swarmpy.plan.problems.hosts import Answers, Offset, host_problems
+from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problems.registry import find_problems, worst_first
+from swarmpy.plan.problems.risks import RISKS
+from swarmpy.plan.problems.services import StatusCache
+from swarmpy.plan.types import IncrementalWork
+from swarmpy.ports import Clock, ControlPlane
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import ask_each
+
+NODE_TIMEOUT = 20.0
+TIME_SLICE = 0.005
+"""Seconds of computing before other work gets a turn on the event loop."""
+CAVEAT = "Losses are simulated with reservations, not real use of CPU and memory. Nothing was changed."
+
+T = TypeVar("T")
+
+
+async def report(control: ControlPlane, clock: Clock, without: Sequence[str]) -> Json:
+    """Examine the whole cluster, or only the loss of the nodes `without`. Raises ClusterError."""
+    state, managers = await control.read_state_and_managers()
+    wall, cache = clock.now(), StatusCache()
+    facts = Facts(max(wall, state.at), wall, state, managers.leader, managers.reachable, cache.statuses)
+    nodes = list({node.id: node for node in (lookup.node(state, name) for name in without)}.values())
+    if nodes:
+        problems = await _in_slices(survival.without(facts, nodes))
+    else:
+        answers, problems = await asyncio.gather(
+            _ask_nodes(control, clock, state), _in_slices(examine(facts, cache))
+        )
+        problems += host_problems(state, answers)
+    return {
+        "healthy": all(problem.severity != "critical" for problem in problems),
+        "findings": [problem_row(problem) for problem in worst_first(problems)],
+        "without": [node.hostname for node in nodes],
+        "nodes": len(state.nodes),
+        "services": len(state.services),
+        "caveat": CAVEAT,
+    }
+
+
+def examine(facts: Facts, cache: StatusCache) -> survival.Steps:
+    """Return all that follows from the cluster state. `cache` holds the statuses of `facts`."""
+    yield from cache.refresh(facts.now, facts.state)
+    problems: list[Problem] = find_problems(facts)
+    for source in RISKS:
+        yield
+        problems += source(facts)
+    return problems + (yield from survival.each_node(facts))
+
+
+async def _in_slices(steps: Generator[None, None, T]) -> T:
+    since, work = time.monotonic(), IncrementalWork(steps)
+    for _ in work:
+        if time.monotonic() - since >= TIME_SLICE:
+            await asyncio.sleep(0)
+            since = time.monotonic()
+    return work.result
+
+
+async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -> Answers:
+    answers = Answers()
+
+    async def ask(node: Node) -> str:
+        if not is_reachable(node):
+            return "the node is down"
+        if features.node_level(node.description) < features.DOCTOR.level:
+            return f"the node needs swarmpy {features.VERSIONS[features.DOCTOR.level]} to report"
+        async with asyncio.timeout(NODE_TIMEOUT), control.open_stream(node, KIND, {}) as stream:
+            sent, started = clock.now(), clock.monotonic()
+            await stream.send({})
+            theirs = msgspec.convert(await stream.recv(), Time).now
+            half = int((clock.monotonic() - started) * SECOND / 2)
+            answers.offsets[node.id] = Offset(theirs - sent - half, half)
+            answers.findings[node.id] = msgspec.convert(await stream.recv(), Report).findings
+        return ""
+
+    answers.failures = await ask_each(state.nodes, ask)
+    return answers

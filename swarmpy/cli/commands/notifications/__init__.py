@@ -1,0 +1,1 @@
+"""`swarmpy notify`: where the cluster reports its problems."""

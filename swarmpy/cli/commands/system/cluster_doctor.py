@@ -1,0 +1,75 @@
+"""`swarmpy doctor --cluster`: print a manager's report on the whole cluster."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from typing import Any
+
+from swarmpy.cli.format.output import echo_lines, echo_verbatim
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
+
+
+def doctor(parsed: ParsedArgs) -> int:
+    """Print the findings, worst first. Exits 1 if any is critical."""
+    without = [*parsed.get_list("without"), *parsed.args]
+    if not all(without):
+        raise CommandError("--without needs the name or ID of a node")
+    try:
+        report = Client(parsed.host).get(
+            "/swarmpy/v1/doctor", **({"without": ",".join(without)} if without else {})
+        )
+    except ApiError as error:
+        if error.status == 404 and "page not found" in error.message:
+            raise CommandError("this manager is too old for doctor --cluster: upgrade it to 0.3.0") from None
+        if error.status != 503 or "leader" not in error.message:
+            raise
+        report = _without_leader(error.message, without)
+    if parsed.get_str("format") == "json":
+        echo_verbatim(json.dumps(report))
+    else:
+        echo_lines(format_report(report))
+    return 0 if report["healthy"] else 1
+
+
+def _without_leader(message: str, without: list[str]) -> dict[str, Any]:
+    finding = {
+        "kind": "lost-quorum",
+        "name": "Cluster",
+        "severity": "critical",
+        "label": "Quorum lost",
+        "detail": message,
+        "fix": "bring managers back; if they are gone for good, run 'swarmpy init --force-new-cluster'",
+        "link": "nodes",
+        "stack": "",
+    }
+    caveat = "Nothing else can be checked without a leader."
+    return {
+        "healthy": False,
+        "findings": [finding],
+        "without": without,
+        "nodes": 0,
+        "services": 0,
+        "caveat": caveat,
+    }
+
+
+def format_report(report: dict[str, Any]) -> list[str]:
+    """Format the findings and a summary as lines."""
+    lines = []
+    for finding in report["findings"]:
+        lines.append(f"{finding['severity'].upper():10}{finding['name']}: {finding['label']}")
+        lines += [f"{'':10}{finding['detail']}"] if finding["detail"] else []
+        lines += [f"{'':10}Fix: {finding['fix']}", ""]
+    counts = Counter(finding["severity"] for finding in report["findings"])
+    if counts:
+        words = (
+            f"{count} {name}{'s' * (count > 1 and name != 'critical')}" for name, count in counts.items()
+        )
+        lines.append(f"{', '.join(words)}.")
+    elif report["without"]:
+        lines.append(f"Every service would keep running without {', '.join(report['without'])}.")
+    else:
+        lines.append("No findings. Every service would survive the loss of any one node.")
+    return [*lines, report["caveat"]]

@@ -1,0 +1,1 @@
+"""The managers' part in notifications. docs/design/problems.md has the design."""

@@ -1,0 +1,1 @@
+"""Which problems each receiver is told of, when, and in what words."""

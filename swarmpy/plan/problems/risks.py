@@ -1,0 +1,116 @@
+"""Risks: what works now but may not last. Only `doctor --cluster` reports them, so they may be costly."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.plan.disks import logs
+from swarmpy.plan.disks.settings import threshold
+from swarmpy.plan.problems.model import Facts, Problem, Severity
+from swarmpy.plan.problems.nodes import managers_of
+from swarmpy.plan.problems.registry import Source
+from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data
+from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
+from swarmpy.plan.volumes.waits import listed
+
+
+def _of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
+    return Problem(
+        kind=kind, subject="cluster", name="Cluster", severity=severity, label=label, detail=detail, fix=fix,
+        link="nodes",
+    )  # fmt: skip
+
+
+def _of_service(kind: str, service: Service, label: str, detail: str, fix: str) -> Problem:
+    return Problem(
+        kind=kind, subject=service.id, name=service.name, severity="warning", label=label, detail=detail,
+        fix=fix, link=f"services/{service.id}", stack=stack_of(service),
+    )  # fmt: skip
+
+
+def even_managers(facts: Facts) -> Iterator[Problem]:
+    """Yield a risk if one manager fewer would tolerate as many failures."""
+    if (count := len(managers_of(facts.state))) and count % 2 == 0:
+        detail = f"{count} managers tolerate no more failures than {count - 1}"
+        fix = "run 'swarmpy node promote NODE' or 'swarmpy node demote NODE'"
+        yield _of_cluster("managers", "warning", "Even number of managers", detail, fix)
+
+
+def mixed_versions(facts: Facts) -> Iterator[Problem]:
+    """Yield a risk if the nodes run several versions of swarmpy. Only 0.1.0 may not report its own."""
+    names: dict[str, list[str]] = {}
+    for node in facts.state.nodes:
+        if node.description.engine_version or node.description.swarmpy_version:
+            names.setdefault(node.description.swarmpy_version or "0.1.0", []).append(node.hostname)
+    if len(names) > 1:
+        detail = "; ".join(f"{version} on {listed(names[version])}" for version in sorted(names))
+        yield _of_cluster("versions", "warning", "Mixed versions", detail, "upgrade the older nodes")
+
+
+def replicas_on_one_node(facts: Facts) -> Iterator[Problem]:
+    """Yield the services whose replicas would all fail together."""
+    for service in facts.state.services if len(facts.state.nodes) > 1 else ():
+        tasks = (facts.state.task_map_of(service.id) or {}).values()
+        running = [task for task in tasks if task.desired == task.status.state == TaskState.RUNNING]
+        if service.view.is_job or len({task.node_id for task in running}) != 1:
+            continue
+        if (count := len({task.slot_key for task in running if not task.is_canary})) > 1:
+            detail = f"its {count} running replicas are on {node_name(facts.state, running[0].node_id)}"
+            fix = f"run 'swarmpy service rebalance {service.name}', which says what keeps them there"
+            yield _of_service("placement", service, "All replicas on one node", detail, fix)
+
+
+def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
+    """Yield the services with a replica that has a local volume to itself, and may start without it."""
+    for service in facts.state.services:
+        if protects_data(facts.state, service) or service.view.mode.api_name.startswith("global"):
+            continue
+        names = [
+            mount.source
+            for mount in service.view.task_template.container.mounts
+            if mount.type in ("", "volume") and mount.source and not mount.read_only
+            and is_local(requested_volume(mount))
+            and all(map(is_local, facts.state.volumes_named(mount.source)))
+            and (has_one_replica(service) or "{{" in mount.source)
+        ]  # fmt: skip
+        if names:
+            affinity = affinity_of(facts.state, service)
+            detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
+            fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
+            yield _of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
+
+
+def unlimited_logs(facts: Facts) -> Iterator[Problem]:
+    """Yield the services whose logs can fill a disk."""
+    for service in facts.state.services:
+        if logs.has_unlimited_logs(facts.state, service):
+            detail = "its containers' logs grow until the disk is full"
+            yield _of_service("logs", service, "Unlimited logs", detail, logs.remedy(facts.state, service))
+
+
+def no_cleanup(facts: Facts) -> Iterator[Problem]:
+    """Yield a note if the nodes keep every image."""
+    if not threshold(facts.state):
+        detail, fix = "unused images stay on the nodes", "run 'swarmpy swarm update --disk-threshold 85'"
+        yield _of_cluster("disk-cleanup", "note", "Disk cleanup is off", detail, fix)
+
+
+def no_receiver(facts: Facts) -> Iterator[Problem]:
+    """Yield a note if nobody is notified."""
+    if not len(facts.state.receivers):
+        detail = "problems are not sent to anybody"
+        yield _of_cluster("notifications", "note", "No notifications", detail, "run 'swarmpy notify add URL'")
+
+
+RISKS: tuple[Source, ...] = (
+    even_managers,
+    mixed_versions,
+    replicas_on_one_node,
+    unsafe_affinity,
+    unlimited_logs,
+    no_cleanup,
+    no_receiver,
+)

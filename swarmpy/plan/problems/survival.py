@@ -1,0 +1,203 @@
+"""What the loss of nodes would leave down. The leader's own planners decide that, on a draft of the state."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.pipeline.reconcile import Planner
+from swarmpy.plan.problems.model import Facts, Problem, Severity
+from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
+from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.volumes.affinity import protects_data
+from swarmpy.plan.volumes.notes import left_behind
+from swarmpy.plan.volumes.survey import awaited_names
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import ClusterState
+
+MAX_PLANS = 20
+"""Plans for each loss. One plan places up to 1,000 tasks, and two or three are usual."""
+_CAUSES = (
+    (
+        "waiting for volume",
+        "volume",
+        "keep snapshots of its volumes to restore, or put them on shared storage",
+    ),
+    ("insufficient resources", "no room", "add a node, or lower the reservations"),
+    ("host-mode port", "host port", "add a node, or publish the port through the routing mesh"),
+    ("max replicas per node", "replica limit", "add a node, or raise --replicas-max-per-node"),
+    ("scheduling constraints", "constraint", "let another node satisfy its constraints, or relax them"),
+    ("", "no suitable node", "add a node that can run it"),
+)
+"""A part of a pending task's reason, its cause, and the fix. The first that matches is reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Damage:
+    """What one loss does to a service, or to the quorum."""
+
+    service: Service | None
+    severity: Severity
+    label: str
+    cause: str
+    detail: str
+    fix: str
+
+
+Steps = Generator[None, None, list[Problem]]
+
+
+def each_node(facts: Facts) -> Steps:
+    """Return what the loss of any one node would do. The caller can do other work at each `yield`.
+
+    Waiting for a volume is only a warning here, because that is how a database protects its data.
+    """
+    simulation = _Simulation(facts)
+    grouped: dict[tuple[str, str, str], list[tuple[Node, _Damage]]] = {}
+    for node in facts.state.nodes:
+        for damage in (yield from simulation.lose([node])) if is_reachable(node) else ():
+            key = (damage.service.id if damage.service else "", damage.label, damage.cause)
+            grouped.setdefault(key, []).append((node, damage))
+    problems = []
+    for found in grouped.values():
+        (first, damage), names = found[0], listed(node.hostname for node, _ in found)
+        where = f"without any one of {names}; without {first.hostname}" if found[1:] else f"without {names}"
+        problems.append(_problem(damage, where, "warning" if damage.cause == "volume" else damage.severity))
+    return problems
+
+
+def without(facts: Facts, nodes: Sequence[Node]) -> Steps:
+    """Return what the loss of all these nodes at once would do."""
+    where = f"without {listed(node.hostname for node in nodes)}"
+    damages = yield from _Simulation(facts).lose(nodes)
+    return [_problem(damage, where, damage.severity) for damage in damages]
+
+
+def _problem(damage: _Damage, where: str, severity: Severity) -> Problem:
+    service = damage.service
+    return Problem(
+        kind="survival",
+        subject=f"{service.id if service else 'cluster'}/{damage.label}/{damage.cause}",
+        name=service.name if service else "Cluster",
+        severity=severity,
+        label=f"{damage.label}: {damage.cause}" if damage.cause else damage.label,
+        detail=f"{where}, {damage.detail}",
+        fix=damage.fix,
+        link=f"services/{service.id}" if service else "nodes",
+        stack=stack_of(service) if service else "",
+    )
+
+
+class _Simulation:
+    """Plans one loss after another. They share a planner, which then looks only at what differs."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._facts, self._planner = facts, Planner()
+
+    def lose(self, nodes: Sequence[Node]) -> Generator[None, None, list[_Damage]]:
+        """Return the damage that remains once the planners have done what they can."""
+        now, before = self._facts.now, self._facts.state
+        down = (replace(node, status=replace(node.status, state=NodeState.DOWN, since=now)) for node in nodes)
+        after = before.with_changes(map(Put, down), before.version + 1, now)
+        quorum = self._lost_quorum(nodes)
+        if quorum is None:
+            after = yield from self._settle(after)
+        lost: dict[str, list[Task]] = {}
+        for task in (task for node in nodes for task in before.tasks_on(node.id) if _serves(before, task)):
+            lost.setdefault(task.service_id, []).append(task)
+        damages = [quorum] if quorum else []
+        for key, tasks in lost.items():
+            if (service := before.services.get(key)) is not None and not service.view.is_job:
+                damages += _damage(after, service, tasks, has_quorum=quorum is None)
+                yield
+        return damages
+
+    def _lost_quorum(self, nodes: Sequence[Node]) -> _Damage | None:
+        facts, lost = self._facts, {node.id for node in nodes}
+        managers = managers_of(facts.state)
+        left = sum(
+            node.id not in lost
+            and manager_role(facts.state, node, facts.leader, facts.reachable) != "unreachable"
+            for node in managers
+        )
+        if left >= majority(len(managers)) or lost.isdisjoint(node.id for node in managers):
+            return None
+        detail = (
+            f"{left} of {len(managers)} managers would remain and {majority(len(managers))} must: "
+            "other tasks keep running, but nothing is replaced or deployed"
+        )
+        fix = "keep 3 or 5 managers running; add one with 'swarmpy node promote NODE'"
+        return _Damage(None, "critical", "Would lose quorum", "", detail, fix)
+
+    def _settle(self, state: ClusterState) -> Generator[None, None, ClusterState]:
+        """Commit plans until there is none. Surveys are taken to find no volume that is not known."""
+        for _ in range(MAX_PLANS):
+            changes = (yield from self._planner.plan_steps(self._facts.now, state)).changes or tuple(
+                Put(replace(task, volumes_surveyed=True))
+                for task in state.unassigned_tasks()
+                if not task.volumes_surveyed and awaited_names(state, task)
+            )
+            if not changes:
+                break
+            state = state.with_changes(changes, state.version + 1, self._facts.now)
+        return state
+
+
+def _serves(state: ClusterState, task: Task) -> bool:
+    """Return whether the task runs, or is about to, on a node that is up."""
+    is_placed = TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
+    is_wanted = task.desired <= TaskState.RUNNING and not task.only_pulls and not task.is_canary
+    return is_placed and is_wanted and is_reachable(state.nodes.get(task.node_id))
+
+
+def _damage(
+    state: ClusterState, service: Service, lost: list[Task], *, has_quorum: bool
+) -> Iterator[_Damage]:
+    slots = {task.slot_key for task in lost}
+    tasks = (state.task_map_of(service.id) or {}).values()
+    successors = [task for task in tasks if task.slot_key in slots and task.desired <= TaskState.RUNNING]
+    placed = [task for task in successors if _serves(state, task)]
+    if not protects_data(state, service) and (notes := left_behind(state, placed)):
+        fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
+        detail = notes[0].replace(" left volume ", " would leave volume ", 1).partition(":")[0]
+        yield _Damage(service, "critical", "Would start without its data", "", detail, fix)
+    if not (missing := slots - {task.slot_key for task in placed}):
+        return
+    left = len({task.slot_key for task in tasks if _serves(state, task)})
+    if left and (service.view.is_global or not has_quorum):
+        return
+    pending = [task for task in successors if task.slot_key in missing and not task.node_id]
+    cause, reason, fix = _explain(service, pending, has_quorum=has_quorum)
+    detail = f"{left} of {left + len(missing)} tasks would run: {reason}"
+    yield _Damage(
+        service,
+        "warning" if left else "critical",
+        "Would be degraded" if left else "Would stay down",
+        cause,
+        detail,
+        fix,
+    )
+
+
+def _explain(service: Service, pending: Sequence[Task], *, has_quorum: bool) -> tuple[str, str, str]:
+    """Return the cause, the reason and the fix for tasks that get no replacement with a node."""
+    if not has_quorum:
+        return "lost quorum", "no leader would replace them", "keep 3 or 5 managers running"
+    if service.view.is_global:
+        return (
+            "constraint",
+            "no other node runs this global service",
+            "let another node satisfy its constraints",
+        )
+    if not pending:
+        fix = "use --restart-condition any, without --restart-max-attempts"
+        return "restart policy", "its restart policy allows no replacement", fix
+    reason = pending[0].status.err or "it could not be placed"
+    _, cause, fix = next(item for item in _CAUSES if item[0] in reason)
+    return cause, reason.partition(": ")[0] if cause == "volume" else reason, fix

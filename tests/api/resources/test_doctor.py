@@ -1,0 +1,102 @@
+"""`swarmpy doctor --cluster` against the API."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.cli.main import main
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.specs import SECOND
+from swarmpy.state.changes import Put
+from tests.api.fakes import NO_LEADER
+from tests.api.test_releases import upgrade
+
+PINNED = {"ContainerSpec": {"Image": "i"}, "Placement": {"Constraints": ["node.hostname==host2"]}}
+
+
+@pytest.fixture
+def doctor(rig, capfd):
+    async def run(*words):
+        code = await asyncio.to_thread(main, ["-H", f"unix://{rig.socket}", "doctor", *words])
+        return code, "".join(capfd.readouterr())
+
+    return run
+
+
+async def test_without_asks_about_those_nodes_and_changes_nothing(rig, doctor):
+    await rig.create(TaskTemplate=PINNED)
+    before = rig.control.current
+    code, text = await doctor("--cluster", "--without", "host3", "host2")
+    assert (code, text.splitlines()[0]) == (1, "CRITICAL  web: Would stay down: constraint")
+    assert "without host2, host3, 0 of 2 tasks would run" in text
+    assert "reservations, not real use" in text
+    code, text = await doctor("--without", "host3")
+    assert (code, text.splitlines()[0]) == (0, "Every service would keep running without host3.")
+    assert await doctor("--without", "nowhere") == (1, "Error response from daemon: node nowhere not found\n")
+    assert await doctor("host2") == (1, "'swarmpy doctor' takes nodes only after --without\n")
+    assert rig.control.current is before
+
+
+async def test_nodes_report_their_clocks_and_findings(rig, doctor):
+    upgrade(rig)
+    nodes = [
+        replace(node, description=replace(node.description, feature_level=2))
+        for node in rig.control.current.nodes
+    ]
+    rig.control.evolve([Put(node) for node in nodes])
+    tar = {"check": "tar", "status": "warning", "message": "no \x1b[2Jtar", "fix": "Install it."}
+
+    @asynccontextmanager
+    async def open_stream(node, _kind, _params):
+        skew = 0 if node.hostname == "host1" else 600 * SECOND  # the manager's own clock is the wrong one
+        replies = iter([{"now": rig.clock.now() + skew}, {"findings": [tar, {**tar, "status": "ok"}]}])
+
+        class Stream:
+            async def send(self, _body):
+                pass
+
+            async def recv(self):
+                return next(replies)
+
+        yield Stream()
+
+    rig.control.open_stream = open_stream
+    code, text = await doctor("--cluster", "--format", "json")
+    findings = json.loads(text)["findings"]
+    about_hosts = [(item["name"], item["detail"]) for item in findings if item["kind"] in ("clock", "host")]
+    assert about_hosts == [
+        ("host1", "its clock is 600.0 s behind the others"),
+        ("host1, host2, host3", tar["message"]),
+    ]
+    assert (code, all(item["fix"] for item in findings)) == (1, True)
+    order = [("critical", "warning", "note").index(item["severity"]) for item in findings]
+    assert order == sorted(order)
+    assert "\x1b" not in (await doctor("--cluster"))[1]
+
+
+async def test_nodes_that_are_down_old_or_silent_are_named(rig):
+    silent, old, down = rig.control.current.nodes
+    rig.control.evolve([
+        Put(replace(silent, description=replace(silent.description, feature_level=2, swarmpy_version="0.3.0"))),
+        Put(replace(old, description=replace(old.description, feature_level=1, swarmpy_version="0.2.0"))),
+        Put(replace(down, status=replace(down.status, state=NodeState.DOWN))),
+    ])  # fmt: skip
+    findings = (await rig.call("GET", "/swarmpy/v1/doctor"))[1]["findings"]
+    unchecked = [item["detail"] for item in findings if item["kind"] == "unchecked"]
+    assert ["not reachable" in unchecked[0], "needs swarmpy 0.3.0" in unchecked[1], unchecked[2]] == [
+        True,
+        True,
+        "the node is down",
+    ]
+    assert "0.2.0 on host2; 0.3.0 on host1" in next(
+        item["detail"] for item in findings if item["kind"] == "versions"
+    )
+
+
+async def test_lost_quorum_is_a_finding(rig, doctor):
+    rig.control.broken = NO_LEADER
+    code, text = await doctor("--cluster", "--format", "json")
+    assert (code, [item["label"] for item in json.loads(text)["findings"]]) == (1, ["Quorum lost"])
