@@ -121,6 +121,8 @@ missing_packages() {
     has iptables || echo iptables
     has modprobe || echo kmod
     has rsync || echo rsync
+    has restic || echo restic
+    has ssh || echo openssh-client
     has haproxy || echo haproxy
     ldconfig -p | grep 'libnftables\.so\.1 ' >/dev/null || echo libnftables1
 }

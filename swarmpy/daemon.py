@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 
@@ -52,6 +52,7 @@ from swarmpy.adapters.prober import UdpProber
 from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.restic import make_restic
 from swarmpy.adapters.routes.host import HAProxyHost
+from swarmpy.adapters.snapshots import FROZEN_FILE
 from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
@@ -82,6 +83,9 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.restic import Restic
+
+if TYPE_CHECKING:
+    from swarmpy.adapters.snapshots.engine import EngineLiveVolumes
 
 logger = logging.getLogger("swarmpy")
 
@@ -161,6 +165,18 @@ class SystemDependencies:
     def restic(self) -> Restic:
         """The restic program, with its cache in the state directory."""
         return make_restic(self._state_dir / "restic")
+
+    @property
+    def live_volumes(self) -> EngineLiveVolumes:
+        """Copies and freezes for snapshots."""
+        from swarmpy.adapters.snapshots.engine import EngineLiveVolumes
+
+        return EngineLiveVolumes(self.engine.client, str(engine_path(self._engine_url)), self._state_dir)
+
+    async def thaw_abandoned(self) -> None:
+        """Unpause the containers of a snapshot that was killed together with the previous daemon."""
+        if self.disk.exists(FROZEN_FILE):
+            await self.live_volumes.thaw_abandoned()
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""
@@ -320,7 +336,7 @@ async def serve(
     logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
     heap.install()
-    gc_task = asyncio.create_task(heap.run())
+    gc_task, thaw_task = asyncio.create_task(heap.run()), asyncio.create_task(deps.thaw_abandoned())
     loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
     readiness.notify_ready()
@@ -331,6 +347,7 @@ async def serve(
         tasks_stopped = host_shutdown and await node.stop_tasks()
     finally:
         gc_task.cancel()
+        thaw_task.cancel()
         await metrics.stop()
         await api.stop()
         await node.stop(host_shutdown=tasks_stopped)

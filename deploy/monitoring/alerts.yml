@@ -235,3 +235,41 @@ groups:
         annotations:
           summary: "The certificate for {{ $labels.host }} has less than a tenth of its lifetime left."
           description: "Remove the cause of the failed renewal, or update the secret that holds the certificate."
+
+      - alert: SwarmpySnapshotFailed
+        expr: max by (job) (swarmpy_snapshot_failed) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last snapshot of {{ $labels.job }} failed or is partial."
+          description: "`swarmpy snapshot ls` shows the cause."
+
+      - alert: SwarmpySnapshotOverdue
+        expr: max by (job) (swarmpy_snapshot_overdue) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A scheduled snapshot of {{ $labels.job }} has not been completed."
+          description: "See `swarmpy snapshot configure` and `swarmpy snapshot ls`."
+
+      - alert: SwarmpyVolumeSnapshotBehind
+        expr: |-
+          max by (job, volume, node) (swarmpy_volume_last_snapshot_timestamp_seconds)
+          and max by (job, volume, node) (swarmpy_volume_snapshot_behind) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The latest snapshot of volume {{ $labels.volume }} on {{ $labels.node }} failed or is overdue."
+          description: "Last good snapshot: {{ if $value }}{{ $value | humanizeTimestamp }}{{ else }}none{{ end }}."
+
+      - alert: SwarmpySnapshotVerificationFailed
+        expr: max by (job) (swarmpy_snapshot_verification_failed) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The snapshot repository of {{ $labels.job }} could not be verified."
+          description: "`swarmpy snapshot ls` shows the cause."

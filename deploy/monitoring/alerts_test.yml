@@ -185,3 +185,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="SwarmpyRouteCertificateFailed"}', value: 1}
           - {labels: '{alertname="SwarmpyRouteCertificateExpiring"}', value: 1}
+
+  - name: snapshots fail for one of two volumes
+    interval: 1m
+    input_series:
+      - {series: 'swarmpy_snapshot_failed{job="swarmpy"}', values: 1x10}
+      - {series: 'swarmpy_snapshot_overdue{job="swarmpy"}', values: 1x10}
+      - {series: 'swarmpy_snapshot_verification_failed{job="swarmpy"}', values: 1x10}
+      - {series: 'swarmpy_volume_snapshot_behind{job="swarmpy", volume="db", node="w1"}', values: 1x10}
+      - {series: 'swarmpy_volume_snapshot_behind{job="swarmpy", volume="files", node="w2"}', values: 0x10}
+      - {series: 'swarmpy_volume_last_snapshot_timestamp_seconds{job="swarmpy", volume="db", node="w1"}', values: 0x10}
+      - {series: 'swarmpy_volume_last_snapshot_timestamp_seconds{job="swarmpy", volume="files", node="w2"}', values: 9x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SwarmpySnapshotFailed"}', value: 1}
+          - {labels: '{alertname="SwarmpySnapshotOverdue"}', value: 1}
+          - {labels: '{alertname="SwarmpyVolumeSnapshotBehind"}', value: 1}
+          - {labels: '{alertname="SwarmpySnapshotVerificationFailed"}', value: 1}

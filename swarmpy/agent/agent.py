@@ -31,6 +31,7 @@ from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.routes import RouteProxy
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
+from swarmpy.agent.snapshots.handlers import snapshot_handlers
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks import shutdown
@@ -63,6 +64,7 @@ from swarmpy.ports import (
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
@@ -214,13 +216,13 @@ class Agent:
         devices: HostDevices | None = None,
         bind_sources: BindSources | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
+        live_volumes: Callable[[], LiveVolumes | None] = lambda: None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
         self.description, self._described, self._session_started = NodeDescription(), asyncio.Event(), False
         self._mounts, self._stall_reason, self._devices = mounts, "", DeviceGrants(devices)
-        self._features: frozenset[str] = frozenset()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._features, self._tasks = frozenset[str](), list[asyncio.Task[None]]()
         state, trigger = LocalState(), Trigger()
         self._session = Session(
             node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
@@ -233,8 +235,7 @@ class Agent:
             disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
-        self._reconciler = self._network.reconciler
-        self.attachments = self._network.attachments  # those of this node's standalone containers
+        self._reconciler, self.attachments = self._network.reconciler, self._network.attachments
         fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
@@ -244,6 +245,7 @@ class Agent:
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
         handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)
+        handlers |= snapshot_handlers(volumes, live_volumes, restic)
         if task_access is not None:
             handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
         self._streams, self._certificates = StreamServer(transport, handlers), CertificateCache()

@@ -42,6 +42,7 @@ from swarmpy.api.resources.rebalance import RebalanceApi
 from swarmpy.api.resources.routes import RoutesApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
+from swarmpy.api.resources.snapshots import SnapshotsApi
 from swarmpy.api.resources.summary import SummaryApi
 from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
@@ -230,6 +231,7 @@ class ApiServer:
             StatsApi(context),
             TrafficApi(context),
             VolumesApi(context),
+            SnapshotsApi(context),
             ImagesApi(context),
             InfoApi(context),
             SystemApi(context),

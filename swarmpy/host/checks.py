@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Literal
 
 from swarmpy.host import versions
-from swarmpy.model import haproxy, rsync
+from swarmpy.model import haproxy, restic, rsync
 
 PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
 """A node's default ports: cluster management, VXLAN, and probes between nodes."""
@@ -50,6 +50,7 @@ class Observed:
     libnftables: bool = True
     gnu_tar: bool = True
     rsync: bool = True
+    restic: bool = True
     haproxy: bool = True
     buildx: bool | None = None
     """Whether the docker CLI has its buildx plugin. None if that was not checked."""
@@ -85,6 +86,7 @@ def findings(seen: Observed) -> list[Finding]:
         _kernel,
         _tar,
         _rsync,
+        _restic,
         _haproxy,
         _builder,
         _ports,
@@ -207,6 +209,14 @@ def _rsync(seen: Observed) -> Iterator[Finding]:
     if not seen.rsync:
         message = f"{rsync.REQUIREMENT} is not installed, so tasks are down for all of a volume's move"
         yield Finding("rsync", "warning", message, "Install the package rsync.")
+
+
+def _restic(seen: Observed) -> Iterator[Finding]:
+    if not seen.restic:
+        message = (
+            f"{restic.REQUIREMENT} is not installed, so this node can neither take nor restore snapshots"
+        )
+        yield Finding("restic", "warning", message, "Install the package restic.")
 
 
 def _builder(seen: Observed) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ import contextvars
 import copy
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
@@ -26,6 +27,7 @@ from swarmpy.manager.notifications.parts import ManagerParts, NotifierPorts
 from swarmpy.manager.notifications.watch import Notifications
 from swarmpy.manager.releases import IDLE_TIMEOUT, ReleaseDriver
 from swarmpy.manager.routes.watch import issue_certificates
+from swarmpy.manager.snapshots.watch import take_snapshots
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.volumes.mover import VolumeMover
@@ -55,6 +57,7 @@ from swarmpy.ports import (
 from swarmpy.ports.acme import Acme
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.metrics import ManagerMetrics
+from swarmpy.ports.restic import Restic
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -97,6 +100,7 @@ class Manager:
         blobs: BlobStore | None = None,
         acme: Acme | None = None,
         notifications: NotifierPorts | None = None,
+        restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
         self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
         self._log, self._store, self._transport = log, store, transport
@@ -123,6 +127,9 @@ class Manager:
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         parts = ManagerParts(self._node_id, log, store, self._writer, self.control, transport, clock)
         self._notifications = Notifications(parts, notifications) if notifications else None
+        self._take_snapshots = partial(
+            take_snapshots, store, self._streams.open, submit, restic, blobs, clock, entropy
+        )
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -312,6 +319,7 @@ class Manager:
                 group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
                 group.create_task(VolumeRestorer(*volumes, self._writer.now).run(), name="volume-restorer")
+                group.create_task(self._take_snapshots(), name="snapshots")
                 releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
                 group.create_task(releases.run(), name="releases")
                 group.create_task(self._drive_canaries(), name="canaries")

@@ -26,6 +26,8 @@ from swarmpy.model.objects import (
     Receiver,
     Release,
     RootRotation,
+    Snapshot,
+    SnapshotSettings,
     Task,
     TaskStatus,
     User,
@@ -652,6 +654,27 @@ DeliveryCommand = RecordAlerts | ClaimDelivery | RecordDelivery | RecordOutage
 
 ReceiverCommand = AddReceiver | RemoveReceiver | DeliveryCommand
 
+
+class ConfigureSnapshots(Command, frozen=True, kw_only=True, tag="configure-snapshots"):
+    """Replace the snapshot settings. None turns snapshots off."""
+
+    settings: SnapshotSettings | None
+
+
+class StartSnapshot(Command, frozen=True, kw_only=True, tag="start-snapshot"):
+    """Have the leader carry out `snapshot`, whose ID the caller generates, unless a like one is queued."""
+
+    snapshot: Snapshot
+
+
+class RecordSnapshot(Command, frozen=True, kw_only=True, tag="record-snapshot"):
+    """Store the progress or the outcome of a snapshot. Only the leader sends it."""
+
+    snapshot: Snapshot
+
+
+SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot
+
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
@@ -700,6 +723,7 @@ AnyCommand = (
     | NodeCommand
     | VolumeCommand
     | ImageCommand
+    | SnapshotCommand
     | CertificateCommand
     | UserCommand
     | UpdateGrants

@@ -76,6 +76,8 @@ def check_repository(
     check_location(location)
     if not password.strip():
         raise ValueError("the repository needs a password: give --password-file, and keep a copy elsewhere")
+    if not password.isprintable():
+        raise ValueError("the password has several lines or a control character: is it the right file?")
     for name, value in env.items():
         if name not in VARIABLES:
             which = name if re.fullmatch(r"[A-Z]+(_[A-Z0-9]+)+", name) else "a variable"
@@ -92,6 +94,17 @@ def check_repository(
                 "an SFTP repository needs --known-hosts with the server's host key: save the output of "
                 f"`ssh-keyscan -p {server.port} {server.host}`, and check its fingerprint"
             )
+
+
+def parse_environment(text: str) -> dict[str, str]:
+    """Parse lines of `[export] NAME=VALUE`, whose value may be in quotes. Raises ValueError."""
+    found = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if line and not line.startswith("#"):
+            if (match := re.fullmatch(r"""(?:export +)?(\w+)=(["']?)(.*)\2""", line)) is None:
+                raise ValueError(f"line {number} of --env-file is invalid: write NAME=VALUE")
+            found[match[1]] = match[3]
+    return found
 
 
 def parse_keep(text: str) -> dict[str, int]:

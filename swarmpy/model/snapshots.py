@@ -92,4 +92,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     def tags(self) -> tuple[str, ...]:
         """The tags of its own restic snapshot. Retention needs only these, and reads no manifest."""
         uses = (f"uses={key[:SHORT_ID_LENGTH]}" for key in self.restic_ids)
-        return (*tags_of(MANIFEST, self.id), "partial" if self.errors else "complete", *uses)
+        sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
+        summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
+        return (*tags_of(MANIFEST, self.id), *summary, *uses)

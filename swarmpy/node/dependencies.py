@@ -29,6 +29,7 @@ from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.doctor import HostDoctor
 from swarmpy.ports.images import ImagePorts
+from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.notifications import Messenger
 from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
@@ -96,6 +97,10 @@ class NodeDependencies(Protocol):
     @property
     def messenger(self) -> Messenger:
         """Sends a manager's notifications."""
+
+    @property
+    def live_volumes(self) -> LiveVolumes | None:
+        """Consistent copies of volumes in use. Like `restic`, it is imported when it is first read."""
 
     @property
     def sockets(self) -> Sockets:

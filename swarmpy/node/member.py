@@ -120,6 +120,7 @@ class ClusterMember:
             devices=deps.devices,
             bind_sources=deps.bind_sources,
             restic=lambda: deps.restic,
+            live_volumes=lambda: deps.live_volumes,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,
@@ -381,6 +382,7 @@ class ClusterMember:
             blobs=self._deps.images.store if self._deps.images else None,
             acme=self._deps.acme,
             notifications=NotifierPorts(self._deps.messenger, self._deps.disk),
+            restic=lambda: self._deps.restic,
         )
         manager.register()
         if not self._listening:

@@ -71,6 +71,8 @@ ROUTINE_COMMANDS = (
     c.DecideCanary,
     c.RecordCertificate,
     c.DeliveryCommand,
+    c.StartSnapshot,
+    c.RecordSnapshot,
     c.StartRelease,
     c.AdvanceRelease,
 )

@@ -17,6 +17,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
 from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, cron, dependencies, volumes
 from swarmpy.model.labels.devices import NOTHING, request_of
+from swarmpy.model.labels.snapshots import COMMAND_LABEL as SNAPSHOT_COMMAND_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import TaskTemplate, network_view, service_view
@@ -71,6 +72,7 @@ NOTIFICATIONS = Feature("notifications", 2)
 ROUTES = Feature("routes", 2)
 CERTIFICATES = Feature("certificates for routes", 2)
 USERS = Feature("users and the API listener", 2)
+SNAPSHOTS = Feature("snapshots", 2)
 RELEASES = Feature("stack releases", 2)
 DISKS = Feature("disk thresholds and log defaults", 2)
 CANARIES = Feature("canaries and paused updates", 2)
@@ -80,6 +82,7 @@ LABEL_FEATURES = {
     autoscale.LABEL: AUTOSCALE,
     canary.LABEL: CANARIES,
     cron.LABEL: SCHEDULES,
+    SNAPSHOT_COMMAND_LABEL: SNAPSHOTS,
     dependencies.LABEL: DEPENDENCIES,
 }
 """The feature that each service label turns on."""
@@ -127,6 +130,8 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.UpdateApi: USERS,
     commands.CreateUser: USERS,
     commands.UpdateGrants: USERS,
+    commands.ConfigureSnapshots: SNAPSHOTS,
+    commands.StartSnapshot: SNAPSHOTS,
     commands.UpdateAcme: CERTIFICATES,
     commands.CreateInternalCA: CERTIFICATES,
     commands.RecordCertificate: CERTIFICATES,

@@ -88,5 +88,5 @@ class Restic(Protocol):
     async def prune(self, repository: Repository) -> None:
         """Remove the data that no snapshot uses."""
 
-    async def check(self, repository: Repository) -> None:
+    async def check(self, repository: Repository, progress: Callable[[str], None] = ...) -> None:
         """Read all of the repository's data, and check it and the structure of all snapshots."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -32,6 +33,7 @@ LOCK_RETRY_DELAYS = (0, 2, 5, 10, 15, 30)
 MAX_REPLAYED_BYTES = 64 << 20
 """How much of a stream is kept for another attempt. restic reads nothing before it has its lock."""
 FORGET_BATCH = 1000
+_PACKS_READ = re.compile(rb"(\d+)\.\d+% +\d+ / \d+ packs")
 
 
 class _Listed(msgspec.Struct):
@@ -71,6 +73,10 @@ def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
     return ["backup", "--json", f"--host={host}", *(f"--tag={tag}" for tag in tags)]
 
 
+def _stall_error(restic: Process) -> ResticError:
+    return restic.error(f"restic made no progress for {STALL_TIMEOUT / 60:.0f} minutes")
+
+
 async def _follow_backup(
     restic: Process, progress: Callable[[int], None] | None = None, *, live: bool = False
 ) -> Saved:
@@ -91,7 +97,7 @@ async def _follow_backup(
                     if progress is not None:
                         progress(report.bytes_done)
     except TimeoutError:
-        raise restic.error(f"restic made no progress for {STALL_TIMEOUT / 60:.0f} minutes") from None
+        raise _stall_error(restic) from None
     await restic.finish(live=live)
     if summary is None or not summary.snapshot_id:
         raise restic.error("restic stored no snapshot")
@@ -149,7 +155,7 @@ class ResticCommands:
         command = (*_backup_command(host, tags), f"--parent={parent}" if parent else "--force", "--", entry)
 
         async def attempt() -> Saved:
-            async with run(repository, self._cache, command, directory=directory) as restic:
+            async with run(repository, self._cache, command, directory=directory, background=True) as restic:
                 return await _follow_backup(restic, progress, live=live)
 
         return await self._when_unlocked(repository, attempt)
@@ -221,11 +227,25 @@ class ResticCommands:
 
     async def prune(self, repository: Repository) -> None:
         """Remove unused data."""
-        await self._locking(repository, "prune", "--quiet")
+        await self._when_unlocked(repository, lambda: self._long_command(repository, ["prune"]))
 
-    async def check(self, repository: Repository) -> None:
+    async def check(self, repository: Repository, progress: Callable[[str], None] = lambda _: None) -> None:
         """Read all data back."""
-        await self._locking(repository, "check", "--quiet", "--read-data")
+        command = ["check", "--read-data"]
+        await self._when_unlocked(repository, lambda: self._long_command(repository, command, progress))
+
+    async def _long_command(
+        self, repository: Repository, command: list[str], progress: Callable[[str], None] = lambda _: None
+    ) -> None:
+        """Run a command at low priority, and give up if its output stops."""
+        async with run(repository, self._cache, command, background=True) as restic:
+            try:
+                while line := await asyncio.wait_for(read_line(restic.stdout), STALL_TIMEOUT):
+                    if found := _PACKS_READ.search(line):
+                        progress(f"{found[1].decode()}%")
+            except TimeoutError:
+                raise _stall_error(restic) from None
+            await restic.finish()
 
     async def _output(self, repository: Repository, *command: str, limit: float | None = None) -> bytes:
         async with run(repository, self._cache, command) as restic:

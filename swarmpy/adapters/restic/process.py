@@ -33,8 +33,10 @@ _SSH_OPTIONS = (
 _MAX_ERROR_LINES, _MAX_MESSAGE_LENGTH = 200, 600
 _NOISE = re.compile(
     r"^(Is there a repository at|the `unlock` command|Warning: (at least one|failed to read all)|\s"
-    r"|github\.com/|main\.|runtime\.|subprocess ssh: @|$)"
+    r"|github\.com/|main\.|runtime\.|subprocess ssh:|$)"
 )
+_CONFIG_RETRY, _MAX_CONFIG_RETRIES = re.compile(r"^\w+\(<config/.*? retrying after \S+: "), 2
+"""Recent versions would try for 15 minutes to open a repository that is missing or refuses the keys."""
 _VANISHED = re.compile(r"no such file or directory|^Warning: (at least one|failed to read all)")
 _MISSING = re.compile(
     r"repository does not exist|unable to open config file.*(no such file|does not exist)", re.IGNORECASE
@@ -58,10 +60,10 @@ class LockedError(ResticError):
 class Process:
     """A running restic, whose error output is collected."""
 
-    def __init__(self, process: asyncio.subprocess.Process, repository: Repository) -> None:
+    def __init__(self, process: asyncio.subprocess.Process, repository: Repository, ssh_log: Path) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._repository = process, repository
+        self._process, self._repository, self._ssh_log = process, repository, ssh_log
         self.stdin, self.stdout = process.stdin, process.stdout
         self._errors: list[str] = []
         self._only_vanished = True
@@ -72,7 +74,11 @@ class Process:
         while line := await read_line(self._process.stderr):
             text = _error_text(line.decode(errors="replace").rstrip())
             self._only_vanished &= not text or bool(_VANISHED.search(text))
+            text, retried = _CONFIG_RETRY.subn("unable to open config file: ", text)
             self._errors = [*self._errors[-_MAX_ERROR_LINES:], text]
+            if retried and self._errors.count(text) == _MAX_CONFIG_RETRIES:
+                with suppress(ProcessLookupError):
+                    self._process.kill()  # it has no lock yet
 
     async def finish(self, *, live: bool = False) -> None:
         """Wait for the exit, and raise ResticError if it failed. With `live`, files may have vanished."""
@@ -83,7 +89,9 @@ class Process:
 
     def error(self, default: str) -> ResticError:
         """Return the error that the output so far describes."""
-        location, text = self._repository.location, "\n".join(self._errors)
+        ssh_error = self._ssh_log.read_text(errors="replace").splitlines()[-1:]
+        errors = ssh_error or self._errors
+        location, text = self._repository.location, "\n".join(errors)
         if "repository is already locked" in text:
             holder = re.search(r"by PID \d+ on \S+", text)
             return LockedError(
@@ -93,7 +101,7 @@ class Process:
         if _MISSING.search(text):
             advice = "check that its storage is mounted" if location.startswith("/") else "check the location"
             return ResticError(f"there is no repository at {location}: {advice}", missing=True)
-        lines = (line.removeprefix("Fatal: ") for line in self._errors if not _NOISE.match(line))
+        lines = (line.removeprefix("Fatal: ") for line in errors if not _NOISE.match(line))
         message = "; ".join(list(dict.fromkeys(line for line in lines if line != location))[-4:]) or default
         for secret in self._repository.secrets:
             message = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "***", message)
@@ -156,7 +164,7 @@ def _memory_file(files: ExitStack, content: str) -> str:
     return f"/proc/{os.getpid()}/fd/{descriptor}"
 
 
-def _repository_options(files: ExitStack, repository: Repository) -> list[str]:
+def _repository_options(files: ExitStack, repository: Repository, ssh_log: str) -> list[str]:
     options = ["--repo", repository.location, "--password-file", _memory_file(files, repository.password)]
     if repository.ca_bundle:
         options += ["--cacert", _memory_file(files, repository.ca_bundle)]
@@ -165,16 +173,21 @@ def _repository_options(files: ExitStack, repository: Repository) -> list[str]:
             raise ResticError("ssh is not installed: install the OpenSSH client on that node")
         key = _memory_file(files, repository.ssh_key.strip() + "\n")
         settings = (*_SSH_OPTIONS, f"UserKnownHostsFile={_memory_file(files, repository.known_hosts)}")
-        ssh = f"ssh -F /dev/null -i {key} -o{' -o'.join(settings)} -l {server.user} -p {server.port}"
-        options += ["--option", f"sftp.command={ssh} {server.host} -s sftp"]
+        ssh = f"ssh -F /dev/null -E {ssh_log} -i {key} -o{' -o'.join(settings)}"
+        options += ["--option", f"sftp.command={ssh} -l {server.user} -p {server.port} {server.host} -s sftp"]
     return options
 
 
 @asynccontextmanager
 async def run(
-    repository: Repository, cache: Path, arguments: Sequence[str], *, directory: str = "/"
+    repository: Repository,
+    cache: Path,
+    arguments: Sequence[str],
+    *,
+    directory: str = "/",
+    background: bool = False,
 ) -> AsyncIterator[Process]:
-    """Run restic on a repository, in `directory`. Raises ResticError."""
+    """Run restic in `directory`, and with `background` at low priority. Raises ResticError."""
     if shutil.which("restic", path=PATH) is None:
         raise ResticError(f"restic is not installed: install {REQUIREMENT} on that node")
     pipe = asyncio.subprocess.PIPE
@@ -183,15 +196,16 @@ async def run(
     with ExitStack() as files:
         try:
             await asyncio.to_thread(cache.mkdir, mode=0o700, parents=True, exist_ok=True)
-            prefix = await asyncio.to_thread(launcher)
-            options = ("--cache-dir", str(cache), *_repository_options(files, repository))
+            prefix = await asyncio.to_thread(launcher, low=background)
+            ssh_log = _memory_file(files, "")  # restic may exit before it has passed on ssh's error
+            options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
             started = await asyncio.create_subprocess_exec(
                 *prefix, "restic", *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
                 env=repository.env | env, cwd=directory, limit=MAX_CHUNK_BYTES, start_new_session=True,
             )  # fmt: skip
         except OSError as error:
             raise ResticError(f"cannot start restic: {error}") from error
-        process = Process(started, repository)
+        process = Process(started, repository, Path(ssh_log))
         try:
             yield process
         finally:

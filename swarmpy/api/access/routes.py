@@ -96,6 +96,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET ~/doctor", "GET|POST ~/receivers", "DELETE ~/receivers/{id}", "POST ~/receivers/{id}/test",
         "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
+        "GET|POST ~/snapshots", "GET ~/snapshots/{id}", "GET|POST|DELETE ~/snapshot-settings",
         "POST ~/images/push",  # it takes any image from the manager's Engine
         "GET|POST ~/users", "GET|POST|DELETE ~/users/{id}", "POST ~/users/{id}/rotate", "GET|POST ~/listener",
         "POST ~/images/prune", "POST ~/rebalance", "POST ~/stacks/{name}/grants",

@@ -25,6 +25,10 @@ GROUPS = {
     "route": ("Show the HTTP routes of services", "swarmpy.cli.commands.routes.table"),
     "secret": ("Manage secrets", "swarmpy.cli.commands.secrets_configs.table:SECRET"),
     "service": ("Manage services", "swarmpy.cli.commands.service.table"),
+    "snapshot": (
+        "Back up the cluster and its volumes to a restic repository",
+        "swarmpy.cli.commands.snapshots.table",
+    ),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the swarm", "swarmpy.cli.commands.swarm.table"),
     "user": ("Manage users and their tokens", "swarmpy.cli.commands.users.table"),

@@ -27,6 +27,7 @@ LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "schedule-suspend": ("swarmpy.model.labels.cron:parse_suspend", _JOBS),
     "schedule-timezone": ("swarmpy.model.labels.cron:parse_timezone", _JOBS),
     "skip-rebalance": ("swarmpy.model.labels.rebalance:parse_skip", ("replicated",)),
+    "snapshot-command": ("swarmpy.model.labels.snapshots:parse_command", ()),
 }
 """By name without `PREFIX`: the parser as "MODULE:FUNCTION", and the service modes that allow the label
 (empty for all). A parser takes the value, and raises ValueError with the reason and the remedy.

@@ -150,6 +150,7 @@ RULES: dict[type[c.Command], Rule] = {
     **dict.fromkeys((c.RestoreVolumes, c.CancelRestore, c.AdvanceRestores, c.ReportRestore), admin_only),
     **dict.fromkeys((c.AddReceiver, c.RemoveReceiver, c.RecordAlerts, c.RecordOutage), admin_only),
     **dict.fromkeys((c.ClaimDelivery, c.RecordDelivery), admin_only),
+    **dict.fromkeys((c.ConfigureSnapshots, c.StartSnapshot, c.RecordSnapshot), admin_only),
     c.PruneImages: admin_only,
 }
 """A command that is not listed is for admins only."""

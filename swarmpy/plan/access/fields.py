@@ -168,7 +168,9 @@ LABELS: dict[str, Rule] = {
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
     **_prefixed(free, "schedule", "schedule-catch-up", "schedule-history", "schedule-overlap"),
-    **_prefixed(free, "schedule-suspend", "schedule-timezone", "volume-affinity", "canary"),
+    **_prefixed(
+        free, "schedule-suspend", "schedule-timezone", "snapshot-command", "volume-affinity", "canary"
+    ),
 }
 """The rules of swarmpy's labels on services and containers. Any other needs the grant `label`."""
 

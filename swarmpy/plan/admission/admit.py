@@ -96,7 +96,7 @@ def _admit_service(now: int, state: ClusterState, command: c.ServiceCommand) -> 
 def _admit_cluster(
     now: int,
     state: ClusterState,
-    command: c.ClusterCommand | c.NodeCommand | c.ReceiverCommand,
+    command: c.ClusterCommand | c.NodeCommand | c.ReceiverCommand | c.SnapshotCommand,
     voters: Mapping[str, bool],
 ) -> tuple[list[Change], c.Result]:
     match command:
@@ -110,6 +110,10 @@ def _admit_cluster(
             return cluster.add_pools(now, state, command)
         case c.ConfirmRotation():
             return ca_rotation.confirm(now, state, command)
+        case c.ConfigureSnapshots() | c.StartSnapshot() | c.RecordSnapshot():
+            from swarmpy.plan.admission import snapshots
+
+            return snapshots.admit(state, command)
         case c.UpdateAcme() | c.CreateInternalCA() | c.RecordCertificate():
             return certificates.admit(state, command)
         case _ if isinstance(command, c.ReceiverCommand):

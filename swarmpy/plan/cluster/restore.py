@@ -18,6 +18,7 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.snapshots.schedule import after_restore
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -46,11 +47,14 @@ def restore(
     cluster = require_cluster(state)
     if cluster.root_rotation is not None:  # what a node confirmed before the backup may no longer hold
         cluster = replace(cluster, root_rotation=replace(cluster.root_rotation, confirmed=()))
+    if cluster.snapshots is not None:  # the original may still be using the repository
+        cluster = replace(cluster, snapshots=replace(cluster.snapshots, suspended=True))
     changes = [
         Put(replace(cluster, network_keys=_catch_up(now, cluster.network_keys))),
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
         *_unconfirmed_volumes(now, state),
+        *after_restore(state),
     ]
     state = state.with_changes(changes, index, now)
     former = state.nodes.get(manager.id)

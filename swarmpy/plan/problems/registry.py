@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.plan.problems import certificates, disks, nodes, receivers, services
+from swarmpy.plan.problems import certificates, disks, nodes, receivers, services, snapshots
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
 Source = Callable[[Facts], Iterable[Problem]]
@@ -19,6 +19,7 @@ PROBLEMS: tuple[Source, ...] = (
     services.release_problems,
     certificates.route_problems,
     certificates.identity_problems,
+    snapshots.snapshot_problems,
     receivers.receiver_problems,
 )
 """What is wrong now. These run several times a second, so they must not visit every task."""

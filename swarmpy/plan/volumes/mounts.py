@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 
 from swarmpy.gotemplate.errors import TemplateError
@@ -34,6 +34,7 @@ class NamedVolume:
     writable: bool = True
     in_stack: bool = False
     """Whether a stack file defines it. A stack's other volumes are external."""
+    labels: Mapping[str, str] = field(default_factory=dict, compare=False)
 
 
 def is_local(volume: NamedVolume | Volume) -> bool:
@@ -62,7 +63,7 @@ def requested_volume(mount: Mount) -> NamedVolume:
     labels = mount.volume_options.labels if mount.volume_options else {}
     in_stack = STACK_LABEL in labels or ANONYMOUS_LABEL in labels
     options = config.options if config else {}
-    return NamedVolume(mount.source, driver or "local", options, not mount.read_only, in_stack)
+    return NamedVolume(mount.source, driver or "local", options, not mount.read_only, in_stack, labels)
 
 
 def is_plain(volume: NamedVolume | Volume) -> bool:

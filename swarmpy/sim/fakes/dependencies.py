@@ -151,7 +151,7 @@ class SimDependencies:
         self.doctor = None
         self.messenger = machine.sim.messenger
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = self.devices = self.bind_sources = self.restic = None
+        self.task_access = self.devices = self.bind_sources = self.restic = self.live_volumes = None
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

@@ -42,6 +42,11 @@ LABEL_FLAGS: tuple[Flag, ...] = (
     _label_flag("schedule-suspend", "true|false", "Start no scheduled runs while true"),
     _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default UTC)"),
     _label_flag("skip-rebalance", "true|false", "Keep `service rebalance` from moving the tasks"),
+    _label_flag(
+        "snapshot-command",
+        "command",
+        "Shell command to run in each task before a snapshot, instead of freezing it",
+    ),
 )
 
 

@@ -19,7 +19,7 @@ from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host import checks, probe
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import DAEMON_JSON, SHUTDOWN_UNIT, STATE_DIR, UNIT, engine_config
-from swarmpy.model import haproxy, rsync
+from swarmpy.model import haproxy, restic, rsync
 
 ENGINE_HOST = "unix:///var/run/docker.sock"
 
@@ -130,6 +130,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         libnftables=probe.has_libnftables(),
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
+        restic=restic.is_suitable(probe.output("restic", "version") or ""),
         haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
         buildx=probe.output("docker", "buildx", "version") is not None,
         engine=engine,

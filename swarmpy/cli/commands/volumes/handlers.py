@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key
+from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key, time_ago
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client, path_segment
@@ -32,10 +32,20 @@ def _fetch(parsed: ParsedArgs, **query: str) -> list[dict[str, Any]]:
     reply = Client(parsed.host).get(VOLUMES, node=parsed.get_str("node"), **query)
     for node in reply["unreachable"]:
         warn(escape_control(f"Warning: the volumes of node {node['name']} are not listed: {node['error']}"))
+        for saved in node.get("snapshots", ()):
+            warn(escape_control(f"  last snapshot of {saved['name']}: {describe_snapshot(saved)}"))
     return sorted(
         reply["volumes"],
         key=lambda item: (natural_sort_key(item["name"]), natural_sort_key(item["node"]["name"])),
     )
+
+
+def describe_snapshot(saved: dict[str, Any] | None) -> str:
+    """Return the age of a volume's last good snapshot, and why there is no later one if there should be."""
+    if saved is None or saved["state"] == "excluded":
+        return "excluded" if saved else "-"
+    age = time_ago(saved["last_good_at"]) if saved["last_good_at"] else "none"
+    return age + {"failed": " (latest failed)", "overdue": " (overdue)"}.get(saved["state"], "")
 
 
 def _row(volume: dict[str, Any]) -> dict[str, str]:
@@ -46,12 +56,14 @@ def _row(volume: dict[str, Any]) -> dict[str, str]:
         "Size": "N/A" if volume["size"] is None else format_bytes(volume["size"]),
         "Status": volume["move"]["summary"] if volume.get("move") else volume["status"],
         "Users": ", ".join(volume["services"] + volume["containers"]),
+        "Snapshot": describe_snapshot(volume.get("snapshot")),
     }
     return {key: escape_control(value) for key, value in row.items()}
 
 
 def _details(volume: dict[str, Any]) -> dict[str, Any]:
     """Return a volume with Docker's field names, followed by the cluster's fields in the same style."""
+    saved = volume.get("snapshot")
     return {
         "CreatedAt": volume["created_at"],
         "Driver": volume["driver"],
@@ -66,6 +78,8 @@ def _details(volume: dict[str, Any]) -> dict[str, Any]:
         "Move": {key.capitalize(): value for key, value in (volume.get("move") or {}).items()} or None,
         "Services": volume["services"],
         "Containers": volume["containers"],
+        "Snapshot": saved
+        and {"State": saved["state"], "LastGoodAt": saved["last_good_at"], "Error": saved["error"]},
     }
 
 
@@ -75,8 +89,9 @@ def ls(parsed: ParsedArgs) -> int:
         for name in dict.fromkeys(volume["name"] for volume in _fetch(parsed)):
             echo(escape_control(name))
         return 0
-    rows = [_row(volume) for volume in _fetch(parsed, size="1")]
-    print_list(rows, _HEADERS, tuple(_HEADERS), format_=parsed.get_str("format"), quiet=False)
+    volumes, headers = _fetch(parsed, size="1"), _HEADERS | {"Snapshot": "LAST SNAPSHOT"}
+    columns = tuple(headers if any(volume.get("snapshot") for volume in volumes) else _HEADERS)
+    print_list(list(map(_row, volumes)), headers, columns, format_=parsed.get_str("format"), quiet=False)
     return 0
 
 

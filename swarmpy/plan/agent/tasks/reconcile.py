@@ -396,7 +396,8 @@ def _plan_alive(now: int, local: LocalTask, container: Container, violation: str
     result = readiness.check_ready(local.assigned, container)
     if state < TaskState.RUNNING and isinstance(result, readiness.AwaitPorts):
         actions.append(result)
-    healthy = container.health in ("", "healthy") and container.network_ready and not actions
+    checked = container.health in ("", "healthy") and container.state != "paused"  # it then has no health
+    healthy = checked and container.network_ready and not actions
     target = TaskState.RUNNING if healthy else TaskState.STARTING
     if state < target:
         warning = result if healthy and isinstance(result, str) else ""

@@ -9,6 +9,24 @@ const TONES = { "in use": "ok", held: "busy", "left behind": "warn" };
 
 const serviceLink = (name) => link("services", where("services", "name", name)[0]?.id, name);
 
+const SNAPSHOT_BADGES = {
+  failed: { tone: "bad", label: "Latest failed" },
+  overdue: { tone: "warn", label: "Overdue" },
+};
+
+function lastSnapshot(snapshot) {
+  if (!snapshot || snapshot.state === "excluded") return muted(snapshot ? "Excluded" : "None");
+  const problem = SNAPSHOT_BADGES[snapshot.state];
+  const lastGood = snapshot.last_good_at ? time(snapshot.last_good_at) : "None";
+  return inline([muted(lastGood), ...(problem ? [badge(problem)] : [])]);
+}
+
+const SNAPSHOT_COLUMN = {
+  title: "Last snapshot",
+  cell: (volume) => lastSnapshot(volume.snapshot),
+  sort: (volume) => volume.snapshot?.last_good_at ?? "",
+};
+
 const COLUMNS = [
   { title: "Volume", cell: (volume) => h("strong", volume.name), sort: (volume) => volume.name },
   {
@@ -39,7 +57,7 @@ export function volumesView({ signal }) {
   const result = poll("volumes", signal, { interval: 10_000 });
   const table = (volumes) =>
     listing.table(volumes, {
-      columns: COLUMNS,
+      columns: volumes.some((volume) => volume.snapshot) ? [...COLUMNS, SNAPSHOT_COLUMN] : COLUMNS,
       key: (volume) => `${volume.node.id}/${volume.name}`,
       text: (volume) => [
         volume.name,

@@ -1,0 +1,335 @@
+"""Keeps a local copy of a directory that is being written to, and tells whether a directory has changed.
+
+    mirror.py update SOURCE TARGET ...     one pass while the writers run
+    mirror.py finish SOURCE TARGET ...     prints a line, waits for one, and makes the last pass
+    mirror.py fingerprint SOURCE SECONDS   prints nothing unless SOURCE has been unchanged for SECONDS
+
+A file is skipped only if its timestamps prove that it is unchanged; see `_is_settled`. Any other is compared
+with its copy, block by block. rsync needs several seconds per gigabyte for that, which is too long a freeze.
+
+Paths are resolved one name at a time and links are never followed, because a container controls the source.
+This is a script that imports only the standard library, so that it starts quickly.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import hashlib
+import json
+import os
+import shutil
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+BLOCK_BYTES = 128 << 10
+SETTLE_TIME = 2.0
+"""Seconds within which a further write may leave a file's timestamps as they are."""
+MIN_RESERVE = 128 << 20
+CHANGED = 75
+"""The exit status if the source changed although it should not have."""
+
+_TRACKED_FILE_SYSTEMS = {0xEF53, 0x58465342, 0x9123683E, 0xF2F52010}
+"""ext4, XFS, Btrfs and F2FS set a file's times at the first write to a clean mapped page. tmpfs does not."""
+_RACES = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.EINVAL}
+"""The errors when a name is removed or replaced while it is read."""
+_WRITE_AND_WAIT = 7
+_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_libc = ctypes.CDLL(None, use_errno=True)
+
+Signature = tuple[int, int, int, int]
+
+
+def check_room(directory: str | Path, size: int, written: int = 0) -> None:
+    """Raise OSError unless `size` more bytes leave free a tenth of the disk, or as much as the copy takes."""
+    usage = shutil.disk_usage(directory)
+    needed = size + max(MIN_RESERVE, min(usage.total // 10, written + size))
+    if usage.free < needed:
+        raise OSError(
+            errno.ENOSPC, f"it needs {needed >> 20:,} MiB of free disk space and has {usage.free >> 20:,}"
+        )
+
+
+@contextmanager
+def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
+    descriptor = os.open(name, flags, 0o600, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _regular_file(parent: int, name: str) -> Iterator[int]:
+    """Open a file for reading. A device or FIFO that has taken its place is not opened."""
+    with _opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as handle:
+        if not stat.S_ISREG(os.fstat(handle).st_mode):
+            raise OSError(errno.ENOENT, "it was replaced")
+        with _opened(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NOATIME) as descriptor:
+            yield descriptor
+
+
+def _signature(info: os.stat_result) -> Signature:
+    return info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
+
+
+def _tracks_mapped_writes(directory: int) -> bool:
+    result = (ctypes.c_ulong * 32)()  # begins with f_type
+    return not _libc.fstatfs(directory, result) and result[0] & 0xFFFFFFFF in _TRACKED_FILE_SYSTEMS
+
+
+def _is_settled(descriptor: int, info: os.stat_result, seconds: float) -> bool:
+    """Return whether every write from now on will change the file's signature. Call this before reading it.
+
+    That needs an old ctime, because timestamps are coarse and are set before the data. It also needs clean
+    pages, because only the first write to a mapped page sets the times.
+    """
+    if info.st_ctime > time.time() - seconds:
+        return False
+    return not _libc.sync_file_range(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _WRITE_AND_WAIT)
+
+
+def _next_data(descriptor: int, offset: int, size: int) -> int:
+    try:
+        return os.lseek(descriptor, offset, os.SEEK_DATA)
+    except OSError as error:
+        if error.errno != errno.ENXIO:
+            raise
+        return size
+
+
+def _attributes(path: str) -> dict[str, bytes]:
+    try:
+        names = os.listxattr(path, follow_symlinks=False)
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
+
+
+def _copy_metadata(source: int, target: int, name: str, info: os.stat_result) -> None:
+    """Change only what differs, since restic reads a file again if its ctime is new."""
+    origin, path = f"/proc/self/fd/{source}/{name}", f"/proc/self/fd/{target}/{name}"
+    old = os.lstat(path)
+    if (old.st_uid, old.st_gid) != (info.st_uid, info.st_gid):
+        os.lchown(path, info.st_uid, info.st_gid)
+    wanted, present = _attributes(origin), _attributes(path)
+    for key in present.keys() - wanted.keys() - {"security.selinux"}:
+        os.removexattr(path, key, follow_symlinks=False)
+    for key, value in wanted.items() - present.items():
+        os.setxattr(path, key, value, follow_symlinks=False)
+    if not stat.S_ISLNK(info.st_mode) and os.lstat(path).st_mode != info.st_mode:
+        os.chmod(path, stat.S_IMODE(info.st_mode))
+    if old.st_mtime_ns != info.st_mtime_ns:
+        os.utime(path, ns=(info.st_mtime_ns, info.st_mtime_ns), follow_symlinks=False)
+
+
+def _remove(parent: int, name: str) -> None:
+    try:
+        os.unlink(name, dir_fd=parent)
+    except IsADirectoryError:
+        shutil.rmtree(name, dir_fd=parent)
+
+
+class Mirror:
+    """One pass that makes the directory `target` equal to `source`. Its methods raise OSError.
+
+    The signatures of the files that were copied while settled are kept in a file beside `target`. They hold
+    only until the next boot, because the copy is never flushed to disk.
+    """
+
+    def __init__(self, source: Path, target: Path, *, final: bool) -> None:
+        self._source, self._target, self._final = source, target, final
+        self._index, self._boot = (
+            target.with_name("index"),
+            Path("/proc/sys/kernel/random/boot_id").read_text(),
+        )
+        self._known: dict[str, Signature] = {}
+        self._settled: dict[str, Signature] = {}
+        self._first_names: dict[int, str] = {}
+        """For each source inode with several names, the path of its copy."""
+        self._taken: set[int] = set()
+        """The target's inodes with several names that are the copy of some file."""
+        self._may_settle, self._grown = False, 0
+        target.parent.mkdir(mode=0o700, exist_ok=True)
+        target.mkdir(exist_ok=True)
+        with suppress(FileNotFoundError, ValueError):
+            stored = json.loads(self._index.read_bytes()).get(self._boot, {})
+            self._known = {path: tuple(signature) for path, signature in stored.items()}
+        self._index.unlink(missing_ok=True)  # an interrupted pass leaves nothing to trust
+
+    def run(self) -> None:
+        """Make the pass. The final one settles no file, because that waits for the disk."""
+        with (
+            _opened(str(self._source), _DIRECTORY) as source,
+            _opened(str(self._target), _DIRECTORY) as target,
+        ):
+            self._may_settle = not self._final and _tracks_mapped_writes(source)
+            self._directory(source, target, "")
+
+    def save(self) -> None:
+        """Store the signatures for the next pass."""
+        self._index.write_text(json.dumps({self._boot: self._settled}))
+
+    def _directory(self, source: int, target: int, prefix: str) -> None:
+        names, present = os.listdir(source), set(os.listdir(target))
+        for name in present.difference(names):
+            _remove(target, name)
+        for name in names:
+            try:
+                self._entry(source, target, name, prefix + name, exists=name in present)
+            except OSError as error:
+                if self._final or error.errno not in _RACES:
+                    raise
+        _copy_metadata(source, target, ".", os.fstat(source))
+
+    def _entry(self, source: int, target: int, name: str, path: str, *, exists: bool) -> None:
+        info = os.lstat(name, dir_fd=source)
+        unchanged = exists and self._known.get(path) == _signature(info)
+        if unchanged and info.st_nlink == 1:
+            self._settled[path] = self._known[path]
+            return
+        if stat.S_ISREG(info.st_mode) and info.st_nlink > 1 and info.st_ino in self._first_names:
+            self._link(target, name, self._target / self._first_names[info.st_ino], exists=exists)
+            return
+        if exists and not self._can_reuse(source, target, name, info):
+            _remove(target, name)
+            exists = unchanged = False
+        if stat.S_ISDIR(info.st_mode):
+            if not exists:
+                os.mkdir(name, 0o700, dir_fd=target)
+            with _opened(name, _DIRECTORY, source) as inner, _opened(name, _DIRECTORY, target) as copy:
+                self._directory(inner, copy, f"{path}/")
+        elif stat.S_ISREG(info.st_mode):
+            if unchanged:
+                self._settled[path] = self._known[path]
+            else:
+                self._file(source, target, name, path)
+            if info.st_nlink > 1:
+                self._first_names[info.st_ino] = path
+                self._taken.add(os.lstat(name, dir_fd=target).st_ino)
+        else:
+            if not exists and stat.S_ISLNK(info.st_mode):
+                os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
+            elif not exists:
+                os.mknod(name, info.st_mode, info.st_rdev, dir_fd=target)
+            _copy_metadata(source, target, name, info)
+
+    def _can_reuse(self, source: int, target: int, name: str, info: os.stat_result) -> bool:
+        """Return whether the target's entry can be updated in place, and if so, reserve its inode."""
+        old = os.lstat(name, dir_fd=target)
+        if (stat.S_IFMT(old.st_mode), old.st_rdev) != (stat.S_IFMT(info.st_mode), info.st_rdev):
+            return False
+        if stat.S_ISLNK(info.st_mode):
+            return os.readlink(name, dir_fd=source) == os.readlink(name, dir_fd=target)
+        if stat.S_ISREG(info.st_mode) and old.st_nlink > 1:
+            if old.st_ino in self._taken:
+                return False
+            self._taken.add(old.st_ino)
+        return True
+
+    @staticmethod
+    def _link(target: int, name: str, first: Path, *, exists: bool) -> None:
+        if exists:
+            if os.lstat(name, dir_fd=target).st_ino == first.lstat().st_ino:
+                return
+            _remove(target, name)
+        os.link(first, name, dst_dir_fd=target, follow_symlinks=False)
+
+    def _file(self, source: int, target: int, name: str, path: str) -> None:
+        with (
+            _regular_file(source, name) as origin,
+            _opened(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, target) as copy,
+        ):
+            info = os.fstat(origin)
+            settled = self._may_settle and _is_settled(origin, info, SETTLE_TIME)
+            self._content(origin, copy, info)
+        _copy_metadata(source, target, name, info)
+        if settled:
+            self._settled[path] = _signature(info)
+
+    def _content(self, origin: int, copy: int, info: os.stat_result) -> None:
+        """Write the blocks that differ. Holes stay holes."""
+        size, old_size, offset = info.st_size, os.fstat(copy).st_size, 0
+        if old_size != size:
+            os.ftruncate(copy, size)
+        sparse = info.st_blocks * 512 < size
+        while True:
+            if sparse:
+                offset = min(_next_data(origin, offset, size), _next_data(copy, offset, size))
+            if offset >= size or not (block := os.pread(origin, min(BLOCK_BYTES, size - offset), offset)):
+                return
+            if block != (os.pread(copy, len(block), offset) if offset < old_size else bytes(len(block))):
+                if offset >= old_size:
+                    self._grow(len(block))
+                if os.pwrite(copy, block, offset) < len(block):
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            offset += len(block)
+
+    def _grow(self, size: int) -> None:
+        step = MIN_RESERVE // 4
+        if (self._grown + size) // step > self._grown // step:
+            check_room(self._target, size, self._grown)
+        self._grown += size
+
+
+def fingerprint(source: Path, quiet: float) -> str:
+    """Return a value that any later change to the directory alters, or "" if there is no such value or if
+    something changed in the last `quiet` seconds. `quiet` is 0 if nothing can be writing. Raises OSError.
+    """
+    digest = hashlib.blake2b()
+
+    def visit(directory: int) -> bool:
+        for name in (".", *sorted(os.listdir(directory))):
+            info = os.lstat(name, dir_fd=directory)
+            digest.update(repr((name, _signature(info))).encode())
+            if quiet and info.st_ctime > time.time() - quiet:
+                return False
+            if quiet and stat.S_ISREG(info.st_mode):
+                with _regular_file(directory, name) as descriptor:
+                    if not _is_settled(descriptor, info, quiet):
+                        return False
+            elif name != "." and stat.S_ISDIR(info.st_mode):
+                with _opened(name, _DIRECTORY, directory) as inner:
+                    if not visit(inner):
+                        return False
+        return True
+
+    with _opened(str(source), _DIRECTORY) as root:
+        return digest.hexdigest() if (not quiet or _tracks_mapped_writes(root)) and visit(root) else ""
+
+
+def _run(action: str, arguments: tuple[str, ...]) -> None:
+    if action == "fingerprint":
+        print(fingerprint(Path(arguments[0]), float(arguments[1])))  # noqa: T201  the result
+        return
+    pairs = zip(arguments[::2], arguments[1::2], strict=True)
+    mirrors = [Mirror(Path(source), Path(target), final=action == "finish") for source, target in pairs]
+    if action == "finish":
+        print("ready", flush=True)  # noqa: T201  read by the daemon
+        if not sys.stdin.readline():
+            return
+    for mirror in mirrors:
+        mirror.run()
+    print("done", flush=True)  # noqa: T201  read by the daemon
+    for mirror in mirrors:
+        mirror.save()
+
+
+def main(action: str, *arguments: str) -> None:
+    """Run an action, and exit with its error message."""
+    try:
+        _run(action, arguments)
+    except OSError as error:
+        sys.exit(CHANGED if error.errno in _RACES else error.strerror)
+    except RecursionError:
+        sys.exit("its directories are nested too deeply")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

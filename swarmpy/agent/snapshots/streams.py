@@ -1,0 +1,222 @@
+"""Stream handlers that store this node's volumes in a repository (model/streams/snapshots.py).
+
+A volume that nothing has written to for a while is read directly, and checked afterwards. One in use is
+copied locally, the last changes with its writers frozen, and restic reads the copy. A freeze therefore never
+waits for the repository.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import PurePath
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.ports import Body, Channel, EngineError, VolumeError, Volumes
+from swarmpy.ports.live_volumes import DisturbedError, LiveVolumes, Writer
+from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.snapshot_repository import write_file
+
+logger = logging.getLogger(__name__)
+
+QUIET_TIME, QUIET_TIME_WITH_COPY = 60.0, 24 * 3600.0
+"""Seconds without a change after which a mounted volume is read directly. Changing between the volume and its
+copy makes restic read every file, so a copy is not given up soon.
+"""
+MAX_PASSES, SHORT_PASS = 3, 3.0
+"""Passes before the freeze are repeated while one takes more than this many seconds."""
+COMMAND_TIMEOUT = 6 * 3600.0
+
+
+class SnapshotStreams:
+    """Serves the snapshot streams of one node."""
+
+    def __init__(self, volumes: Volumes, live: LiveVolumes, restic: Restic) -> None:
+        self._volumes, self._live, self._restic = volumes, live, restic
+        self._copies = asyncio.Lock()
+        """Held while the copies are in use. A former leader's request may still be ending."""
+
+    async def serve(self, kind: str, channel: Channel, body: Body) -> None:
+        """Serve a stream of any of the kinds, until it is done or the manager closes it."""
+        handler = {ss.PROBE: self._probe, ss.SAVE: self._save, ss.CLEAN: self._clean}[kind]
+        inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
+
+        async def receive() -> None:
+            while True:
+                await inbox.put(await channel.recv())
+
+        work, watch = asyncio.create_task(handler(channel, inbox.get, body)), asyncio.create_task(receive())
+        try:
+            await asyncio.wait([work, watch], return_when=asyncio.FIRST_COMPLETED)
+            result = (work if work.done() else watch).result()
+        except (EngineError, VolumeError, ResticError) as error:
+            raise FailedPrecondition(str(error)) from None
+        finally:
+            work.cancel()
+            watch.cancel()
+            await asyncio.gather(work, watch, return_exceptions=True)
+        await channel.send({"end": msgspec.to_builtins(result)})
+
+    async def _probe(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
+        params = msgspec.convert(body, ss.ProbeParams)
+        tags = tags_of(PROBE, params.snapshot_id)
+        return await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
+
+    async def _clean(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
+        keep = msgspec.convert(body, ss.CleanParams).keep
+        async with self._copies:
+            for volume in await self._volumes.find():
+                if volume.on_disk and volume.name not in keep:
+                    await self._live.remove_copy(volume)
+        return True
+
+    async def _save(self, channel: Channel, receive: Callable[[], Awaitable[Body]], body: Body) -> object:
+        params = msgspec.convert(body, ss.SaveParams)
+        async with self._copies:
+            volumes = [volume for volume in await self._volumes.find() if volume.name in params.volumes]
+            if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
+                raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
+            try:
+                return await _Save(self._live, self._restic, params, channel, receive).run(volumes)
+            except DisturbedError as error:
+                return [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
+
+
+class _Save:
+    """One attempt to store some volumes as of one instant."""
+
+    def __init__(
+        self,
+        live: LiveVolumes,
+        restic: Restic,
+        params: ss.SaveParams,
+        channel: Channel,
+        receive: Callable[[], Awaitable[Body]],
+    ) -> None:
+        self._live, self._restic, self._params = live, restic, params
+        self._channel, self._receive = channel, receive
+        self._methods: dict[str, str] = {}
+        self._fingerprints: dict[str, str] = {}
+        """Of each volume that is read as unchanged."""
+        self._unmounted: set[str] = set()
+        self._parents: dict[str, ss.Parent] = {}
+        self._frozen_for = 0.0
+
+    async def run(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
+        """Return an outcome for each volume. An error that concerns their common instant is raised."""
+        writers = await self._live.writers(self._params.volumes)
+        for writer in writers:
+            if command := self._params.commands.get(writer.service_id):
+                await self._run_command(writer, command)
+                self._methods |= dict.fromkeys(writer.volumes, ss.COMMAND)
+        for volume in volumes:
+            if volume.name not in self._methods:
+                await self._choose_method(volume, in_use=any(volume.name in one.volumes for one in writers))
+        if copied := [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]:
+            await self._precopy(copied)
+            await self._freeze(copied)
+        else:
+            await self._await_turn()
+            await self._channel.send({"frozen": True})
+            await self._receive()
+        outcomes = [await self._upload(volume) for volume in volumes]
+        return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
+
+    async def _run_command(self, writer: Writer, command: str) -> None:
+        self._report(f"running the snapshot command in {writer.name}")
+        try:
+            await asyncio.wait_for(self._live.run_command(writer, command), COMMAND_TIMEOUT)
+        except TimeoutError:
+            raise VolumeError(
+                f"the snapshot command in {writer.name} did not end within {COMMAND_TIMEOUT / 3600:.0f} hours"
+            ) from None
+
+    async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
+        self._methods[volume.name], quiet = ss.FREEZE, 0.0
+        if volume.name in self._params.changing:
+            return
+        if in_use:
+            quiet = QUIET_TIME_WITH_COPY if await self._live.has_copy(volume) else QUIET_TIME
+        else:
+            self._unmounted.add(volume.name)
+        if fingerprint := await self._live.fingerprint(volume, quiet):
+            self._methods[volume.name], self._fingerprints[volume.name] = ss.UNCHANGED, fingerprint
+
+    async def _precopy(self, volumes: list[LocalVolume]) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(MAX_PASSES):
+            began = loop.time()
+            for volume in volumes:
+                self._report(f"copying {volume.name}")
+                await self._live.update_copy(volume)
+            if loop.time() - began < SHORT_PASS:
+                return
+
+    async def _await_turn(self) -> None:
+        """Wait until the other nodes with volumes of the same services are ready too."""
+        await self._channel.send({"ready": True})
+        self._parents = msgspec.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
+
+    async def _freeze(self, volumes: list[LocalVolume]) -> None:
+        names, limit = [volume.name for volume in volumes], self._params.freeze_timeout
+        writers, now = await self._live.writers(names), None
+        async with self._live.freeze(volumes, writers, limit) as freeze:
+            await self._await_turn()
+            await freeze.begin()
+            await self._channel.send({"frozen": True})
+            await freeze.copy()
+            with suppress(TimeoutError):  # the freeze has ended by then, and `end` says so
+                async with asyncio.timeout(limit):
+                    now = await self._live.writers(names)
+                    await self._receive()
+            self._frozen_for = await freeze.end()
+        logger.info("volumes copied: volumes=%s frozen=%.2fs", ",".join(names), self._frozen_for)
+        if now != [dataclasses.replace(writer, paused=True) for writer in writers]:
+            raise DisturbedError("one of its containers started or stopped during the freeze")
+
+    async def _upload(self, volume: LocalVolume) -> ss.Outcome:
+        params, method, parent = self._params, self._methods[volume.name], self._parents.get(volume.name)
+        # What was read during writes may be older than its timestamps say.
+        usable = parent is not None and parent.method == method
+        node_tag = f"node={params.node_name}".replace(",", "_")
+        self._report(f"storing {volume.name}")
+        try:
+            saved = await self._restic.backup(
+                params.repository,
+                self._live.directory(volume, copy=method == ss.FREEZE),
+                DATA_DIRECTORY,
+                host=params.host,
+                tags=(*tags_of(VOLUME, params.snapshot_id), f"volume={volume.name}", node_tag),
+                parent=parent.restic_id if parent and usable else "",
+                live=method != ss.FREEZE,
+                progress=lambda size: self._report(f"storing {volume.name} ({size >> 20:,} MiB)"),
+            )
+        except ResticError as error:
+            return ss.Outcome(name=volume.name, method=method, error=str(error))
+        frozen_for = round(self._frozen_for * SECOND) if method == ss.FREEZE else 0
+        return ss.Outcome(
+            name=volume.name, restic_id=saved.id, method=method, size=saved.size, added=saved.added,
+            frozen_for=frozen_for,
+        )  # fmt: skip
+
+    async def _checked(self, volume: LocalVolume, outcome: ss.Outcome) -> ss.Outcome:
+        """Withdraw the outcome of a volume that was read as unchanged, and has changed."""
+        if outcome.error or volume.name not in self._fingerprints:
+            return outcome
+        started = volume.name in self._unmounted and await self._live.writers([volume.name])
+        if not started and await self._live.fingerprint(volume, 0) == self._fingerprints[volume.name]:
+            return outcome
+        return replace(outcome, restic_id="", error="it changed while it was read", disturbed=True)
+
+    def _report(self, text: str) -> None:
+        self._channel.try_send({"progress": text})

@@ -1,0 +1,1 @@
+"""The API of snapshots, apart from restoring them."""

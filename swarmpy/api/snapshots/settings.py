@@ -1,0 +1,142 @@
+"""Changes the snapshot settings, once the repository has been tested from every node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from swarmpy.api.context import ApiContext
+from swarmpy.api.errors import HttpError
+from swarmpy.api.snapshots.repository import parse_repository
+from swarmpy.model.commands import ConfigureSnapshots
+from swarmpy.model.objects import Repository, SnapshotSettings
+from swarmpy.model.snapshots import host_of
+from swarmpy.model.streams.snapshots import ProbeParams
+from swarmpy.plan import features
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.admission.snapshots import NOT_CONFIGURED, check_settings
+from swarmpy.plan.snapshots.schedule import DEFAULT_SCHEDULE, settings_of
+from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.snapshot_nodes import probe_repository, remove_copies
+
+
+class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The request's body. None keeps a setting."""
+
+    repository: dict[str, Any] | None = None
+    schedule: str | None = None
+    timezone: str | None = None
+    keep: dict[str, int] | None = None
+    exclude: tuple[str, ...] | None = None
+    freeze_timeout: int | None = None
+    resume: bool = False
+    test: bool = False
+    force: bool = False
+
+
+def restic_of(context: ApiContext) -> Restic:
+    """Return this node's restic. Raises HttpError."""
+    if (restic := context.restic()) is None:
+        raise HttpError(501, "this node cannot run restic")
+    return restic
+
+
+def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotSettings:
+    """Return the new settings. Raises HttpError or InvalidArgument.
+
+    Stored credentials are never used for another location.
+    """
+    given = update.repository or {}
+    if old is None and not given.get("location"):
+        raise HttpError(400, NOT_CONFIGURED)
+    same = old is not None and given.get("location", old.repository.location) == old.repository.location
+    repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
+    base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
+    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout")
+    changes = {name: value for name in names if (value := getattr(update, name)) is not None}
+    new = replace(
+        base, repository=repository, suspended=base.suspended and same and not update.resume, **changes
+    )
+    check_settings(new)
+    if not same or (new.schedule, new.timezone, new.suspended) != (
+        base.schedule,
+        base.timezone,
+        base.suspended,
+    ):
+        new = replace(new, since=now)
+    return new
+
+
+async def configure(context: ApiContext, update: Update, request_id: str) -> dict[str, Any]:
+    """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
+    state = await context.control().read_state()
+    features.require(state, [features.SNAPSHOTS])
+    old = settings_of(state)
+    new = updated(context.clock.now(), old, update)
+    result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
+    if update.repository or update.resume or update.test:
+        is_new = old is None or old.repository.location != new.repository.location
+        result = await _test(context, state, new.repository, may_create=is_new)
+    if result["failed"] and not update.force:
+        raise HttpError(
+            400,
+            "the repository does not work from every node, so nothing was changed:\n"
+            + "".join(f"  {item['node']}: {item['error']}\n" for item in result["failed"])
+            + "Repair these nodes, or use --force to take snapshots that lack their volumes.",
+        )
+    if new != old:
+        if settings_of(await context.control().read_state()) != old:
+            raise HttpError(409, "the snapshot settings were changed meanwhile: try again")
+        await context.submit(ConfigureSnapshots(request_id=request_id, settings=new))
+    return result
+
+
+async def _test(
+    context: ApiContext, state: ClusterState, repository: Repository, *, may_create: bool
+) -> dict[str, Any]:
+    """A repository in use is never created again: it may be missing only because its mount is."""
+    restic, created = restic_of(context), False
+    params = ProbeParams(
+        repository=repository, host=host_of(require_cluster(state).id), snapshot_id=context.new_id()
+    )
+    try:
+        try:
+            await restic.identify(repository)
+        except ResticError as error:
+            if not (error.missing and may_create):
+                raise
+            await restic.init(repository)
+            created = True
+        problems = await probe_repository(context.control().open_stream, restic, state.nodes, params)
+    except ResticError as error:
+        name = state.nodes[context.local.view().node_id].hostname
+        advice = "; to start a new one there, use --disable first" if error.missing else ""
+        raise HttpError(400, f"cannot use the repository from node {name}: {error}{advice}") from None
+    names = sorted((node.hostname, node.id) for node in state.nodes)
+    return {
+        "created": created,
+        "tested": [name for name, key in names if key not in problems],
+        "failed": [
+            {"node": name, "error": problems[key].removeprefix(f"node {name}: ")}
+            for name, key in names
+            if key in problems
+        ],
+    }
+
+
+async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:
+    """Remove the settings and the nodes' local copies, and return the nodes that still have theirs."""
+    control = context.control()
+    if settings_of(state := await control.read_state()) is not None:
+        await context.submit(ConfigureSnapshots(request_id=request_id, settings=None))
+    nodes = [
+        node for node in state.nodes if features.node_level(node.description) >= features.SNAPSHOTS.level
+    ]
+    problems = await ask_each(nodes, lambda node: remove_copies(control.open_stream, node))
+    return {
+        "failed": [{"node": state.nodes[key].hostname, "error": error} for key, error in problems.items()]
+    }

@@ -1,0 +1,83 @@
+"""Command definitions for `swarmpy snapshot`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.commands.common_flags import FORMAT
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, LIST, POSITIVE_DURATION, STRING
+
+CREDENTIAL_FLAGS = (
+    Flag("cacert", STRING, "File with the CA certificate of an S3 server"),
+    Flag("env-file", STRING, "File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... for S3"),
+    Flag("known-hosts", STRING, "File with the host key of the SFTP server, as ssh-keyscan prints it"),
+    Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
+    Flag("ssh-key", STRING, "File with the private key for SFTP"),
+)
+_FOLLOW_FLAGS = (
+    Flag("detach", BOOL, "Print the ID and exit, instead of waiting for the result", short="d"),
+    Flag("quiet", BOOL, "Suppress progress output", short="q"),
+)
+
+GROUP = CommandGroup(
+    "snapshot",
+    "Back up the cluster and its volumes to a restic repository",
+    (
+        Command(
+            "configure",
+            "Set the repository, schedule and retention of snapshots, or show them",
+            "swarmpy.cli.commands.snapshots.configure:configure",
+            flags=(
+                *CREDENTIAL_FLAGS,
+                Flag(
+                    "disable",
+                    BOOL,
+                    "Stop taking snapshots and forget the credentials; the repository is kept",
+                ),
+                Flag(
+                    "exclude",
+                    LIST,
+                    'Volumes to leave out, by name or pattern; replaces the list ("none" for none)',
+                ),
+                Flag("force", BOOL, "Store the settings even if some nodes cannot use the repository"),
+                Flag("freeze-timeout", POSITIVE_DURATION, "Longest time that a task is frozen (default 10s)"),
+                Flag("keep", STRING, 'Snapshots to keep, such as last=3,hourly=24,daily=7 (default "all")'),
+                Flag(
+                    "repo",
+                    STRING,
+                    "Repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or a mounted path",
+                ),
+                Flag("resume", BOOL, "Take snapshots again after the cluster was restored"),
+                Flag("schedule", STRING, 'Cron schedule, such as @hourly, or "none" (default @daily)'),
+                Flag("schedule-timezone", STRING, "IANA time zone of the schedule (default UTC)"),
+                Flag("test", BOOL, "Test the repository from every node, even if it is unchanged"),
+            ),
+        ),
+        Command(
+            "create",
+            "Take a snapshot of the cluster state, the pushed images and all volumes",
+            "swarmpy.cli.commands.snapshots.handlers:create",
+            flags=_FOLLOW_FLAGS,
+        ),
+        Command(
+            "ls",
+            "List the snapshots in the repository, and recent failures",
+            "swarmpy.cli.commands.snapshots.handlers:ls",
+            aliases=("list",),
+            flags=(
+                FORMAT,
+                Flag("quiet", BOOL, "Only display the IDs of complete snapshots", short="q"),
+                Flag(
+                    "volumes",
+                    BOOL,
+                    "List each volume's last good snapshot, also of removed volumes and lost nodes",
+                ),
+            ),
+        ),
+        Command(
+            "verify",
+            "Read all data in the repository back, and check it",
+            "swarmpy.cli.commands.snapshots.handlers:verify",
+            flags=_FOLLOW_FLAGS,
+        ),
+    ),
+)

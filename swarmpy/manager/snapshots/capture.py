@@ -1,0 +1,245 @@
+"""Takes one snapshot: has the nodes store their volumes, and stores the cluster state and the manifest."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.model.errors import ClusterError, Unavailable
+from swarmpy.model.objects import Node, Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, host_of, tags_of
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.pki.backup import SALT_BYTES
+from swarmpy.plan.snapshots import selection
+from swarmpy.plan.snapshots.manifest import Results, conclude
+from swarmpy.plan.snapshots.schedule import DEFAULT_FREEZE_TIMEOUT
+from swarmpy.ports import Body, Clock, Entropy, Stream
+from swarmpy.ports.images import BlobStore
+from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.cluster_snapshot import save_cluster
+from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
+from swarmpy.streams.snapshot_nodes import remove_copies
+from swarmpy.streams.snapshot_repository import manifests, read_manifest, write_manifest
+from swarmpy.streams.volume_copy import OpenStream, find_volumes
+
+MAX_ATTEMPTS = 3
+"""For volumes whose containers start or stop at the wrong moment, as in an update."""
+RETRY_INTERVAL = 2.0
+MAX_PROGRESS_LENGTH = 200
+
+
+@dataclass(frozen=True, slots=True)
+class Resources:
+    """The ports that snapshots need on the leader."""
+
+    open_stream: OpenStream
+    restic: Restic
+    blobs: BlobStore | None
+    clock: Clock
+    entropy: Entropy
+
+
+class Capture:
+    """One attempt at the snapshot `run` of `state`. It keeps what each node is doing in `activities`."""
+
+    def __init__(
+        self, resources: Resources, state: ClusterState, run: Snapshot, settings: SnapshotSettings,
+        activities: dict[str, str],
+    ) -> None:  # fmt: skip
+        assert state.cluster is not None
+        self._resources, self._state, self._run, self._settings = resources, state, run, settings
+        self._restic, self._repository, self._host = (
+            resources.restic,
+            settings.repository,
+            host_of(state.cluster.id),
+        )
+        self._activities = activities
+        self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By node ID. A node works on one group at a time."""
+        self._previous: Manifest | None = None
+        self._parents = defaultdict[str, dict[str, ss.Parent]](dict)
+        """By node ID and volume name."""
+        self._opened = asyncio.Event()
+        """Set once the repository has answered. Until then, nothing is frozen."""
+
+    async def run(self) -> Snapshot:
+        """Return the finished snapshot. Raises ResticError if it has no manifest."""
+        results = Results(selection.select(self._state, self._settings, await self._list_volumes()))
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._open_and_save_cluster(results))
+                for group in results.selection.groups:
+                    tasks.create_task(self._save_group(group, results))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        self._activities[""] = "writing the manifest"
+        stored = await self._restic.snapshots(self._repository, self._host)
+        now = self._resources.clock.now()
+        manifest, run = conclude(now, self._state, self._run, results, self._previous, stored)
+        run = replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
+        await self._remove_unused_copies(results)
+        return run
+
+    async def _list_volumes(self) -> dict[str, list[LocalVolume] | str]:
+        listings: dict[str, list[LocalVolume] | str] = {}
+
+        async def ask(node: Node) -> str:
+            found = await find_volumes(self._resources.open_stream, node)
+            if names := tuple(volume.name for volume in found):  # only a survey includes the marks
+                found = await find_volumes(self._resources.open_stream, node, survey=names)
+            listings[node.id] = found
+            return ""
+
+        problems = await ask_each(self._state.nodes, ask)
+        return {**listings, **problems}
+
+    async def _open_and_save_cluster(self, results: Results) -> None:
+        self._activities[""] = "opening the repository"
+        stored = await self._restic.snapshots(self._repository, self._host)
+        if found := manifests(stored):
+            self._previous = await read_manifest(self._restic, self._repository, found[-1].id)
+        present = {item.id for item in stored}
+        for entry in self._previous.volumes if self._previous else ():
+            if entry.restic_id in present:
+                self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)
+        self._opened.set()
+        self._activities[""] = "storing the cluster state"
+        try:
+            ids, errors = await save_cluster(
+                self._restic, self._repository, self._state, self._resources.blobs, host=self._host,
+                tags=tags_of(CLUSTER, self._run.id), now=self._run.started_at,
+                salt=self._resources.entropy.token(SALT_BYTES),
+            )  # fmt: skip
+        except (ResticError, ClusterError) as error:
+            results.errors.append(f"the cluster state: {error}")
+        else:
+            results.cluster = SavedCluster(
+                restic_ids=ids, snapshot_id=self._run.id, taken_at=self._run.started_at
+            )
+            results.errors += errors
+        del self._activities[""]
+
+    async def _save_group(self, group: selection.Group, results: Results) -> None:
+        changing: dict[str, set[str]] = {node_id: set() for node_id in group}
+        async with AsyncExitStack() as locks:
+            for node_id in sorted(group):
+                await locks.enter_async_context(self._busy[node_id])
+            for attempt in range(MAX_ATTEMPTS):
+                await asyncio.sleep(attempt * RETRY_INTERVAL)
+                parts = [self._part(key, names, changing[key]) for key, names in group.items()]
+                instant = await self._attempt(parts)
+                for part in parts:
+                    self._activities.pop(part.node.id, None)
+                    changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
+                if not any(one.disturbed for part in parts for one in part.outcomes):
+                    break
+        for part in parts:
+            for outcome in part.outcomes:
+                key = outcome.name, part.node.id
+                results.outcomes[key], results.instants[key] = outcome, instant
+
+    def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> _Part:
+        node = self._state.nodes[node_id]
+        services = {task.service_id for task in self._state.tasks_on(node_id)}
+        params = ss.SaveParams(
+            repository=self._repository, host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
+            volumes=names, freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
+            commands={key: text for key, text in selection.commands(self._state).items() if key in services},
+            changing=tuple(sorted(changing)),
+        )  # fmt: skip
+        return _Part(node, params, self._activities)
+
+    async def _attempt(self, parts: list[_Part]) -> int:
+        """Take the nodes through the steps together, and return an instant at which all were frozen.
+
+        A node that fails drops out, and the others go on.
+        """
+
+        async def everywhere(step: Callable[[_Part], Awaitable[None]]) -> None:
+            async with asyncio.TaskGroup() as tasks:
+                for part in parts:
+                    if not part.ended:
+                        tasks.create_task(part.take(step))
+
+        async with AsyncExitStack() as streams:
+            await everywhere(lambda part: part.prepare(streams, self._resources.open_stream))
+            await self._opened.wait()
+            await everywhere(lambda part: part.freeze(self._parents[part.node.id], alone=len(parts) == 1))
+            instant = self._resources.clock.now()
+            await everywhere(_Part.finish)
+        return instant
+
+    async def _remove_unused_copies(self, results: Results) -> None:
+        keep: dict[str, list[str]] = {node.id: [] for node in self._state.nodes}
+        for (name, node_id), outcome in results.outcomes.items():
+            if outcome.method in ("", ss.FREEZE):
+                keep[node_id].append(name)
+        await ask_each(
+            self._state.nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id])
+        )
+
+
+class _Part:
+    """The leader's end of one `SAVE` stream."""
+
+    def __init__(self, node: Node, params: ss.SaveParams, activities: dict[str, str]) -> None:
+        self.node, self._params, self._activities = node, params, activities
+        self.outcomes: list[ss.Outcome] = []
+        self.ended, self._exit = False, AsyncExitStack()
+        self._stream: Stream
+
+    async def take(self, step: Callable[[_Part], Awaitable[None]]) -> None:
+        """Run a step. If it fails, so do the node's volumes, and the stream is closed, which thaws them."""
+        try:
+            await step(self)
+        except (ClusterError, msgspec.ValidationError, TimeoutError) as error:
+            late = isinstance(error, TimeoutError)
+            message = "the node did not freeze its containers in time" if late else str(error)
+            self._end([ss.Outcome(name=name, error=message, disturbed=late) for name in self._params.volumes])
+        if self.ended:
+            await self._exit.aclose()
+
+    async def prepare(self, streams: AsyncExitStack, open_stream: OpenStream) -> None:
+        """Open the stream, and wait until the node has done all that it can without a freeze."""
+        streams.push_async_callback(self._exit.aclose)
+        opening = open_stream(self.node, ss.SAVE, msgspec.to_builtins(self._params))
+        self._stream = await self._exit.enter_async_context(opening)
+        await self._expect("ready")
+
+    async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
+        """Have the node freeze. Other nodes wait for it, frozen, for at most half of their limit."""
+        wanted = {name: parents[name] for name in self._params.volumes if name in parents}
+        async with asyncio.timeout(None if alone else self._params.freeze_timeout / 2):
+            await self._stream.send({"freeze": msgspec.to_builtins(wanted)})
+            await self._expect("frozen")
+
+    async def finish(self) -> None:
+        """Let the node thaw once it has its copies, and wait until it has stored them."""
+        await self._stream.send({"thaw": True})
+        await self._expect("end")
+
+    async def _expect(self, key: str) -> None:
+        message: Body = await self._stream.recv()
+        while "progress" in message:
+            self._activities[self.node.id] = f"{self.node.hostname}: {message['progress']}"[
+                :MAX_PROGRESS_LENGTH
+            ]
+            message = await self._stream.recv()
+        if "end" in message:
+            self._end(msgspec.convert(message["end"], list[ss.Outcome]))
+        elif key not in message:
+            raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
+
+    def _end(self, outcomes: list[ss.Outcome]) -> None:
+        asked = (one for one in outcomes if one.name in self._params.volumes)
+        self.outcomes = [replace(one, error=one.error[: 2 * MAX_ERROR_LENGTH]) for one in asked]
+        self.ended = True

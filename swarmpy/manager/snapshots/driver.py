@@ -1,0 +1,170 @@
+"""Starts the scheduled snapshots, and carries out snapshots, retention and verifications one at a time.
+
+A new leader begins an unfinished snapshot again. What the last one stored is not transferred twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from swarmpy.manager.snapshots.capture import Capture, Resources
+from swarmpy.manager.store import Store
+from swarmpy.model.commands import AnyCommand, RecordSnapshot, Result, StartSnapshot
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.ids import random_id
+from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import MANIFEST, host_of
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.snapshots import retention, schedule
+from swarmpy.ports.restic import ResticError
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.snapshot_repository import manifests, read_manifest
+
+logger = logging.getLogger(__name__)
+
+MAX_ATTEMPTS = 3
+"""How many leaders begin one snapshot. It could be the reason why they fail."""
+CLOCK_INTERVAL = 60.0
+"""Seconds between readings of the wall clock, which can be set at any time."""
+PROGRESS_INTERVAL = 3.0
+RETRY_INTERVAL = 1.0
+
+
+class SnapshotDriver:
+    """Runs during one term."""
+
+    def __init__(
+        self, store: Store, submit: Callable[[AnyCommand], Awaitable[Result]], resources: Resources
+    ) -> None:
+        self._store, self._submit, self._resources = store, submit, resources
+        self._restic, self._clock = resources.restic, resources.clock
+        self._changed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        unwatch = self._store.watch(self._on_change)
+        try:
+            while True:
+                self._changed.clear()
+                try:
+                    await self._step(self._store.state)
+                except ClusterError as error:
+                    logger.warning("snapshot not advanced: error=%r", error.message)
+                    await asyncio.sleep(RETRY_INTERVAL)
+        finally:
+            unwatch()
+
+    def _on_change(self, old: ClusterState, new: ClusterState) -> None:
+        if old.cluster is not new.cluster or old.snapshots is not new.snapshots:
+            self._changed.set()
+
+    async def _wait(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+
+    async def _step(self, state: ClusterState) -> None:
+        settings, run, now = schedule.settings_of(state), schedule.next_run(state), self._clock.now()
+        if settings is not None and run is not None:
+            await self._supervise(run, settings)
+        elif 0 < (due := schedule.due_at(now, state)) <= now:
+            run = Snapshot(id=random_id(self._resources.entropy.token), scheduled=True, requested_at=now)
+            await self._submit(StartSnapshot(snapshot=run))
+        else:
+            await self._wait(min(CLOCK_INTERVAL, (due - now) / SECOND) if due else CLOCK_INTERVAL)
+
+    async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
+        stage = self._apply_retention if run.ended else self._carry_out
+        task = asyncio.create_task(stage(run, settings), name="snapshot")
+        task.add_done_callback(lambda _: self._changed.set())
+        try:
+            while not task.done() and run.id in self._store.state.snapshots:
+                await self._changed.wait()
+                self._changed.clear()
+            if task.done():
+                task.result()
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _record(self, run: Snapshot) -> None:
+        await self._submit(RecordSnapshot(snapshot=run))
+
+    async def _carry_out(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        activities: dict[str, str] = {}
+        if run.attempts >= MAX_ATTEMPTS:
+            run = replace(run, state="failed", errors=(f"the leader changed during {run.attempts} attempts",))
+        else:
+            run = replace(run, state="running", started_at=self._clock.now(), attempts=run.attempts + 1)
+            await self._record(run)
+            report = partial(activities.__setitem__, "")
+            work = asyncio.create_task(
+                self._verify(run, settings, report)
+                if run.verify
+                else Capture(self._resources, self._store.state, run, settings, activities).run()
+            )
+            run = await self._follow(run, work, activities)
+        await self._record(replace(run, ended_at=self._clock.now(), progress=""))
+        log = logger.info if run.state == "complete" else logger.warning
+        phrase = "snapshot verification" if run.verify else "snapshot"
+        log("%s ended: id=%s state=%s errors=%r", phrase, run.id, run.state, "; ".join(run.errors))
+
+    async def _follow(
+        self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
+    ) -> Snapshot:
+        """Record the progress of `work`, and return its result. Not even a bug in it stops the leader."""
+        try:
+            while not (await asyncio.wait([work], timeout=PROGRESS_INTERVAL))[0]:
+                if (progress := "; ".join(sorted(activities.values())[:5])) != run.progress:
+                    await self._record(run := replace(run, progress=progress))
+        finally:
+            work.cancel()
+            await asyncio.wait([work])
+        if (error := work.exception()) is None:
+            return work.result()
+        if not isinstance(error, ResticError | ClusterError):
+            logger.error("snapshot crashed: id=%s", run.id, exc_info=error)
+            return replace(run, state="failed", errors=("internal error in swarmpy: see the leader's log",))
+        return replace(run, state="failed", errors=(str(error),))
+
+    def _host(self) -> str:
+        assert self._store.state.cluster is not None
+        return host_of(self._store.state.cluster.id)
+
+    async def _verify(
+        self, run: Snapshot, settings: SnapshotSettings, report: Callable[[str], None]
+    ) -> Snapshot:
+        stored = await self._restic.snapshots(settings.repository, self._host())
+        if not (found := manifests(stored)):
+            raise ResticError("the repository has no snapshot of this cluster: run 'swarmpy snapshot create'")
+        report("reading the repository")
+        await self._restic.check(settings.repository, lambda text: report(f"reading the repository ({text})"))
+        await read_manifest(self._restic, settings.repository, found[-1].id)
+        errors = tuple(retention.missing_parts(stored)[-5:])
+        return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
+
+    async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        repository, host, now = settings.repository, self._host(), self._clock.now()
+        try:
+            stored, expired = await self._restic.snapshots(repository, host), []
+            if settings.keep:
+                expired = await self._restic.expired(repository, settings.keep, host=host, tag=MANIFEST)
+            await self._record(run)  # proves that no later leader had stored anything when this was listed
+            done, volumes = replace(run, retention="done"), self._store.state.restoring_volumes()
+            restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
+            if doomed := retention.removable(now, stored, expired, restoring):
+                await self._restic.forget(repository, doomed)
+                if retention.is_prune_due(now, self._store.state):
+                    await self._restic.prune(repository)
+                    done = replace(run, retention="pruned")
+        except ResticError as error:
+            logger.warning("expired snapshots not removed: error=%r", str(error))
+            done = replace(run, retention="failed", retention_error=str(error))
+        await self._record(done)

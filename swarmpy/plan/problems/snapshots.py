@@ -1,0 +1,63 @@
+"""Snapshots that failed, are overdue or suspended, and a repository that is damaged or keeps growing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from functools import partial
+
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.problems.model import Facts, Problem
+
+MAX_DETAIL_LENGTH = 500
+
+
+def snapshot_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield at most one problem each for the snapshots, their verification and their retention."""
+    state = facts.state
+    if state.cluster is None or (settings := state.cluster.snapshots) is None:
+        return
+    from swarmpy.plan.snapshots import status
+
+    problem = partial(Problem, kind="snapshot", name="Snapshots", link="volumes", delay=0)
+    last, complete, overdue = (
+        status.latest(state),
+        status.last_complete(state),
+        status.is_overdue(facts.wall, state),
+    )
+    errors = last.errors if last is not None and not settings.suspended else ()
+    if errors or overdue or settings.suspended:
+        failure = (
+            last is not None and errors and ("Snapshot partial" if last.restic_id else "Snapshot failed")
+        )
+        good = (
+            f"the last complete one is from {_time(complete.started_at)}" if complete else "none is complete"
+        )
+        command = "configure --resume" if settings.suspended else "create"
+        yield problem(
+            subject="schedule",
+            severity="critical" if overdue else "warning",
+            label="Snapshots suspended" if settings.suspended else failure or "Snapshot overdue",
+            detail="; ".join((good, *errors))[:MAX_DETAIL_LENGTH],
+            fix=f"see 'swarmpy volume ls' for the volumes, and run 'swarmpy snapshot {command}'",
+        )
+    if (check := status.latest(state, verify=True)) is not None and check.errors:
+        yield problem(
+            subject="verification",
+            severity="critical",
+            label="Verification failed",
+            detail="; ".join(check.errors)[:MAX_DETAIL_LENGTH],
+            fix="repair the repository or configure a new one, and run 'swarmpy snapshot verify'",
+        )
+    if (cleanup := status.latest_retention(state)) is not None and cleanup.retention_error:
+        yield problem(
+            subject="retention",
+            severity="warning",
+            label="Expired snapshots not removed",
+            detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
+            fix="check that the credentials may delete from the repository; the next snapshot tries again",
+        )
+
+
+def _time(instant: int) -> str:
+    return f"{datetime.fromtimestamp(instant // SECOND, UTC):%Y-%m-%d %H:%M} UTC"

@@ -1,0 +1,1 @@
+"""Snapshots: when one is due, what it holds, what retention removes, and how each volume is protected."""

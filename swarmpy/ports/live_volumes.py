@@ -1,0 +1,75 @@
+"""The interface for reading volumes consistently while containers write to them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Protocol
+
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.ports.volumes import VolumeError
+
+
+class DisturbedError(VolumeError):
+    """A volume or its writers changed at the wrong moment. Another attempt may succeed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Writer:
+    """A running container and the volumes that it mounts read-write. Only a task has a `service_id`."""
+
+    id: str
+    name: str
+    service_id: str
+    volumes: frozenset[str]
+    started_at: str
+    paused: bool = False
+
+
+class Freeze(Protocol):
+    """The last pass of the copies of some volumes."""
+
+    async def begin(self) -> None:
+        """Pause the writers. They continue at `end`, at the time limit, or when the daemon dies."""
+
+    async def copy(self) -> None:
+        """Make the copies equal to the volumes."""
+
+    async def end(self) -> float:
+        """Let the writers continue, and return the seconds for which they were paused.
+
+        Raises `VolumeError` unless they were paused all that time.
+        """
+
+
+class LiveVolumes(Protocol):
+    """Local copies of volumes, and their writers. All methods raise `VolumeError` or `EngineError`."""
+
+    async def writers(self, names: Collection[str]) -> list[Writer]:
+        """Return the writers of any of the volumes, sorted by ID."""
+
+    async def run_command(self, writer: Writer, command: str) -> None:
+        """Run a shell command in a container, once no earlier run is left. It must exit with 0."""
+
+    async def fingerprint(self, volume: LocalVolume, quiet: float) -> str:
+        """Return a value that any later change to the volume alters. Return "" if the file system has no such
+        value, or if the volume changed in the last `quiet` seconds, which is 0 if it has no writers.
+        """
+
+    async def has_copy(self, volume: LocalVolume) -> bool:
+        """Return whether the volume has a copy, however old."""
+
+    def directory(self, volume: LocalVolume, *, copy: bool) -> str:
+        """Return the directory whose entry `DATA_DIRECTORY` is the volume, or its copy."""
+
+    async def update_copy(self, volume: LocalVolume) -> None:
+        """Bring the volume's copy close to the volume. The copy is removed with the volume."""
+
+    def freeze(
+        self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float
+    ) -> AbstractAsyncContextManager[Freeze]:
+        """Prepare a freeze of at most `limit` seconds. It ends with the block at the latest."""
+
+    async def remove_copy(self, volume: LocalVolume) -> None:
+        """Remove the volume's copy, if it has one."""

@@ -1,0 +1,56 @@
+"""The managers' short requests to nodes about snapshots: testing a repository, and removing local copies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from swarmpy.model.objects import Node, Repository
+from swarmpy.model.snapshots import SHORT_ID_LENGTH
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.plan.snapshots.manifest import NOT_SHARED, by_short_id
+from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.volume_copy import OpenStream
+
+PROBE_TIMEOUT, CLEAN_TIMEOUT, FORGET_TIMEOUT = 120.0, 120.0, 10.0
+
+
+async def probe_repository(
+    open_stream: OpenStream, restic: Restic, nodes: Iterable[Node], params: ss.ProbeParams
+) -> dict[str, str]:
+    """Have each node write to the repository, and return the problems by node ID. Raises ResticError.
+
+    This manager must see what they wrote. A path could be a separate copy of the repository on each node.
+    """
+    written: dict[str, str] = {}
+
+    async def ask(node: Node) -> str:
+        async with (
+            asyncio.timeout(PROBE_TIMEOUT),
+            open_stream(node, ss.PROBE, msgspec.to_builtins(params)) as stream,
+        ):
+            written[node.id] = msgspec.convert((await stream.recv()).get("end"), str)[:SHORT_ID_LENGTH]
+        return ""
+
+    problems = await ask_each(nodes, ask)
+    present = by_short_id(await restic.snapshots(params.repository, params.host))
+    ours = [item.id for item in present.values() if params.snapshot_id in item.values("snapshot")]
+    await _forget(restic, params.repository, ours)
+    return problems | {node_id: NOT_SHARED for node_id, key in written.items() if key not in present}
+
+
+async def _forget(restic: Restic, repository: Repository, probes: Sequence[str]) -> None:
+    with suppress(ResticError, TimeoutError):  # retention removes them later
+        await asyncio.wait_for(restic.forget(repository, probes), FORGET_TIMEOUT)
+
+
+async def remove_copies(open_stream: OpenStream, node: Node, keep: Iterable[str] = ()) -> str:
+    """Remove the node's local copies of all volumes but `keep`. It suits `ask_each`."""
+    params = msgspec.to_builtins(ss.CleanParams(keep=tuple(keep)))
+    async with asyncio.timeout(CLEAN_TIMEOUT), open_stream(node, ss.CLEAN, params) as stream:
+        await stream.recv()
+    return ""
