@@ -7,11 +7,10 @@ from functools import lru_cache
 from typing import Any, cast
 
 from swarmpy.model.errors import PermissionDenied
-from swarmpy.model.objects import Node, Task, User
+from swarmpy.model.objects import Task, User
 from swarmpy.model.streams.traffic import Traffic
 from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.access.view import View
-from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane, ManagersView
 from swarmpy.state.snapshot import ClusterState
 
@@ -42,9 +41,11 @@ class _FilteredControl:
         return self._view.of(await self._control.wait_changed(since, timeout=timeout))
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
-        if not isinstance(references.find_any(state, reference), Node):  # its placement depends on all tasks
-            state = self._view.with_neighbours(state)
-        return self._control.explain(state, reference, now)
+        found = self._control.explain(state, reference, now)
+        if found.get("kind") == "node":
+            return found
+        # The placement of a task depends on all others.
+        return self._control.explain(self._view.with_neighbours(state), reference, now)
 
     async def usage(self, _state: ClusterState, tasks: Iterable[Task]) -> Usage:
         return await self._control.usage(await self._control.wait_changed(-1), tasks)

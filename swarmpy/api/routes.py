@@ -13,9 +13,11 @@ from urllib.parse import unquote
 
 from aiohttp import web
 
-from swarmpy.api.context import Handler, Route
+from swarmpy.api.context import Handler, Route, restricted_user
+from swarmpy.api.errors import HttpError
 
 _VERSION = re.compile(r"v([0-9.]+)")
+_ENGINE_INSPECT = re.compile(r"(images|plugins)/.+/json|volumes/.+")
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -40,7 +42,7 @@ class Router:
             self._index[segments[0], len(segments)].append((method, segments, handler))
 
     async def serve(self, request: Request) -> web.StreamResponse:
-        """Dispatch the request to its handler. Raises HTTPNotFound or HTTPMethodNotAllowed."""
+        """Dispatch the request to its handler. Raises HTTPNotFound, HTTPMethodNotAllowed or HttpError."""
         segments = [unquote(segment) for segment in request.rel_url.raw_path[1:].split("/")]
         version = _VERSION.fullmatch(segments[0])
         if version is not None:
@@ -58,6 +60,11 @@ class Router:
                     await request.writer.write(_CONTINUE)
                 return await handler(request)
             allowed.add(method)
+        if (user := restricted_user()) is not None and segments[:1] != ["swarmpy"]:
+            # `docker inspect` asks for an image, volume and plugin of the name, and goes on only after a 404.
+            inspects = request.method == "GET" and _ENGINE_INSPECT.fullmatch("/".join(segments))
+            message = f"user {user.name} is a {user.role}, and the Engine's own API needs the role admin"
+            raise HttpError(404 if inspects else 403, message)
         raise web.HTTPMethodNotAllowed(request.method, allowed) if allowed else web.HTTPNotFound
 
 

@@ -155,6 +155,13 @@ async def test_explain_counts_what_other_stacks_reserve(shop: Team) -> None:
     assert "billing" not in str(own)
 
 
+async def test_explain_finds_only_the_stacks_routes(shop: Team) -> None:
+    accepted(await shop.guest.call("GET", "/swarmpy/v1/explain?ref=https://shop.example.com/"))
+    refused(
+        await shop.guest.call("GET", "/swarmpy/v1/explain?ref=http://billing.example.com/"), "no route", 404
+    )
+
+
 async def test_streams_are_filtered_as_they_go(team: Team) -> None:
     for path in ("/events", "/swarmpy/v1/summary?watch=true"):
         async with team.ci.session.get(f"http://docker{path}") as stream:
@@ -188,6 +195,26 @@ async def test_commands_of_the_clis(team: Team, cli: str) -> None:
         assert (await team.run(cli, team.ci, *words.split()))[0] == 1
     code, output = await team.run(cli, team.auditor, "service", "scale", "-d", "billing_db=0")
     assert (code, "needs the role deployer" in output) == (1, True), output
+
+
+async def test_the_engine_is_for_admins(team: Team) -> None:
+    accepted(await create(team.ci, "shop_web"))
+    team.admin.engine.heads.clear()
+    for words in (
+        "ps",
+        "images",
+        "volume ls",
+        "volume rm -f shop_data",
+        "plugin ls",
+        "pull nginx",
+        "run nginx",
+    ):
+        code, output = await team.run("docker", team.ci, *words.split())
+        assert (code != 0, "needs the role admin" in output) == (True, True), (words, output)
+    for path in ("/build", "/session", "/grpc"):
+        refused(await team.ci.call("POST", path), "needs the role admin")
+    assert (await team.run("docker", team.ci, "inspect", "shop_web"))[0] == 0
+    assert [head for head in team.admin.engine.heads if not ENGINE_PATHS.match(head)] == []
 
 
 async def test_an_image_lookup_takes_only_image_names(team: Team) -> None:
