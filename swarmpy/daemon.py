@@ -27,6 +27,7 @@ from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
+from swarmpy.adapters.docker.storage import DockerStorage
 from swarmpy.adapters.docker.task_access import EngineTaskAccess
 from swarmpy.adapters.doctor import DoctorCommand
 from swarmpy.adapters.driver import NetworkDriver
@@ -40,6 +41,7 @@ from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
+from swarmpy.adapters.linux.resources import ProcResources
 from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
@@ -81,6 +83,7 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
+from swarmpy.ports.disks import DiskPorts
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.restic import Restic
 
@@ -139,6 +142,7 @@ class SystemDependencies:
         self.messenger = AppriseMessenger()
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
+        self.disks = DiskPorts(ProcResources(state_dir), DockerStorage(self.engine.client))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
         self.sockets = ProcSockets()
         self.bind_sources = HostBindSources()

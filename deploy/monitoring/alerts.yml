@@ -96,6 +96,15 @@ groups:
           summary: "Node {{ $labels.node }} cannot start tasks."
           description: "Run `swarmpy doctor` on that node."
 
+      - alert: SwarmpyDiskFilling
+        expr: max by (job, node, node_id) (swarmpy_node_disk_pressure) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A disk of node {{ $labels.node }} is filling up."
+          description: "Run `swarmpy system df`."
+
       - alert: SwarmpyServiceDown
         expr: |-
           max by (job, stack, service) (swarmpy_service_running_replicas{mode!~".*-job"} == 0

@@ -126,6 +126,7 @@ tests:
     input_series:
       - {series: 'swarmpy_node_ready{job="swarmpy", node="w1"}', values: 0x10}
       - {series: 'swarmpy_node_problem{job="swarmpy", node="w2"}', values: 1x10}
+      - {series: 'swarmpy_node_disk_pressure{job="swarmpy", node="w2"}', values: 2x10}
       - {series: 'swarmpy_nodes{job="swarmpy", state="down"}', values: 1x10}
       - {series: 'swarmpy_network_unreachable_peers{job="swarmpy", instance="w2"}', values: 1x10}
     promql_expr_test:
@@ -134,6 +135,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="SwarmpyNodeNotReady"}', value: 1}
           - {labels: '{alertname="SwarmpyNodeCannotStartTasks"}', value: 1}
+          - {labels: '{alertname="SwarmpyDiskFilling"}', value: 1}
 
   - name: network faults and expiring certificates
     interval: 1m

@@ -16,6 +16,8 @@ from swarmpy.agent.certificates import CertificateCache
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
+from swarmpy.agent.disks.cleanup import DiskStreams
+from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
 from swarmpy.agent.images import ImageStreams
@@ -35,11 +37,13 @@ from swarmpy.agent.snapshots.handlers import snapshot_handlers
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks import shutdown
+from swarmpy.agent.tasks.images import untracked
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
+from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import encrypted_port
@@ -63,6 +67,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
+from swarmpy.ports.disks import DiskPorts
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
@@ -217,6 +222,7 @@ class Agent:
         bind_sources: BindSources | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
         live_volumes: Callable[[], LiveVolumes | None] = lambda: None,
+        disks: DiskPorts | None = None,
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
@@ -235,21 +241,25 @@ class Agent:
             disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
-        self._reconciler, self.attachments = self._network.reconciler, self._network.attachments
+        self._reconciler = self._network.reconciler
+        self.disks = DiskMonitor(disks, disk, clock, state, self._on_disk_pressure) if disks else None
         fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
-            devices=self._devices, volumes=volumes,
+            devices=self._devices, volumes=volumes, track=self.disks.fetching if self.disks else untracked,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
         handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)
         handlers |= snapshot_handlers(volumes, live_volumes, restic)
-        if task_access is not None:
-            handlers |= TaskStreams(task_access, engine, mounts, cluster_id, node_id).handlers()
-        self._streams, self._certificates = StreamServer(transport, handlers), CertificateCache()
-        self._logs = LogSender(transport, engine, self._worker)
+        self._streams = StreamServer(transport, handlers | self._access_handlers(task_access))
+        self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
+
+    @property
+    def attachments(self) -> AttachmentManager:
+        """The network attachments of this node's standalone containers."""
+        return self._network.attachments
 
     @property
     def managers(self) -> list[tuple[str, str]]:
@@ -268,7 +278,8 @@ class Agent:
     def metrics(self, manager: ManagerMetrics | None) -> NodeMetrics:
         """Return the agent's measurements, together with those of the node's manager."""
         lost = len(self._lost_peers())
-        return NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager)
+        usage = self.disks.usage if self.disks else None
+        return NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager, usage)
 
     async def request_totals(self) -> Mapping[str, traffic.Versions]:
         """Return what this node's proxy has served, by service name."""
@@ -312,6 +323,8 @@ class Agent:
         except NetworkError as error:  # for example, a transient memory shortage
             raise OSError(str(error)) from error
         await self._devices.refresh()  # before the worker runs: it stops the tasks that are not allowed
+        if self.disks:
+            await self.disks.restore()
         if engine_info is not None:
             self.description = await self._describe(engine_info)
             self._described.set()
@@ -334,6 +347,7 @@ class Agent:
             asyncio.create_task(_supervise(self._network.host_ports.run), name="host-ports"),
             asyncio.create_task(_supervise(self._network.routes.run), name="routes"),
             asyncio.create_task(_supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
+            *([asyncio.create_task(_supervise(self._monitor_disks), name="disks")] if self.disks else []),
         ]
 
     @staticmethod
@@ -401,11 +415,17 @@ class Agent:
 
     # ------------------------------------------------------------ components
 
+    def _access_handlers(self, access: TaskAccess | None) -> dict[str, StreamHandler]:
+        if access is None:
+            return {}
+        return TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id).handlers()
+
     def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
-        """Return the stream handlers that report on the tasks' containers, requests and bind sources."""
+        """Return the stream handlers that report on containers, requests, bind sources and disks."""
         engine, find = self._engine, self._worker.container_of
         handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
         handlers |= self._network.routes.handlers()
+        handlers |= DiskStreams(self.disks, self._cluster_id).handlers() if self.disks else {}
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
     def _image_components(
@@ -442,11 +462,7 @@ class Agent:
             case m.NetworkUpdates():
                 self._network.update_tables(message)
             case m.Welcome() | m.ClusterUpdate():
-                if isinstance(message, m.Welcome):
-                    self._on_welcome(message)
-                self._network.rotate_probe_key(message.rotation)
-                self._worker.save_soon()
-                self._on_cluster(message)
+                self._on_cluster_message(message)
             case m.LogsSubscribe():
                 self._logs.subscribe(message)
             case m.LogsUnsubscribe():
@@ -455,6 +471,15 @@ class Agent:
                 self._streams.start(message)
             case m.DiagnoseRequest():
                 self._network.diagnostics.start(message)
+
+    def _on_cluster_message(self, message: m.Welcome | m.ClusterUpdate) -> None:
+        if isinstance(message, m.Welcome):
+            self._on_welcome(message)
+        self._network.rotate_probe_key(message.rotation)
+        if self.disks:
+            self.disks.set_threshold(message.disk_threshold)
+        self._worker.save_soon()
+        self._on_cluster(message)
 
     def _on_welcome(self, message: m.Welcome) -> None:
         self._worker.payloads.clear()  # each session resends those still needed
@@ -495,9 +520,21 @@ class Agent:
         if self._session_started:
             self._session.report_description()
 
+    async def _monitor_disks(self) -> None:
+        assert self.disks is not None
+        await self._described.wait()  # which locates the Engine's directory
+        await self.disks.run()
+
+    def _on_disk_pressure(self, pressure: DiskPressure | None) -> None:
+        self.description = replace(self.description, disk=pressure)
+        if self._session_started:
+            self._session.report_description()
+
     async def _describe(self, engine_info: Mapping[str, Any]) -> NodeDescription:
         """Describe the node: its Engine, devices, kernel features, MTU, stall reason and host usage."""
         description = replace(describe_node(engine_info), devices=await self._devices.refresh(engine_info))
+        if self.disks:
+            self.disks.host.locate(engine_info)
         local = self._reconciler.local_address()
         mtu = 0
         with suppress(NetworkError):  # retried at the next refresh
@@ -509,6 +546,7 @@ class Agent:
             features=tuple(sorted(self._features)),
             stalled=self._stall_reason,
             host=self._host.reported,
+            disk=self.disks.pressure if self.disks else None,
         )
 
     async def _record_baseline(self) -> None:

@@ -1,4 +1,4 @@
-"""The agent's on-disk journal: tasks with their last statuses, the managers and the network tables.
+"""The agent's on-disk journal: tasks with their last statuses, the managers, network tables and image ledger.
 
 The files are small and replaced atomically. The journal is not authoritative: if it is lost or damaged,
 containers are adopted by label and the next full assignment supplies the rest. Registry credentials and the
@@ -15,10 +15,12 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model import codec
+from swarmpy.model.disks import DiskPressure
 from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
+from swarmpy.plan.disks.ledger import Ledger
 from swarmpy.ports import Disk
 
 logger = logging.getLogger(__name__)
@@ -26,6 +28,7 @@ logger = logging.getLogger(__name__)
 DIRECTORY = "agent"
 TASKS_FILE = "agent/tasks"
 NETWORKS_FILE = "agent/networks"
+DISKS_FILE = "agent/disks"
 _CHECKSUM_SIZE = 4
 """Size in bytes of the CRC-32 that precedes the content."""
 
@@ -58,6 +61,31 @@ class SavedNetworks(msgspec.Struct, frozen=True, kw_only=True):
     """Lets a node that restarts without a reachable manager still answer peer probes."""
     upstreams: dict[str, tuple[str, ...]] = {}
     """Upstream DNS servers of standalone containers, by ID."""
+
+
+class SavedDisks(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of the disks file."""
+
+    ledger: Ledger = Ledger()
+    pressure: DiskPressure | None = None
+    threshold: int = 0
+
+
+def load_disks(disk: Disk) -> SavedDisks:
+    """Load the disks file. A missing or damaged one reads as empty, which makes all images the user's."""
+    try:
+        return codec.decode(SavedDisks, _verify_checksum(disk.read(DISKS_FILE)))
+    except FileNotFoundError:
+        return SavedDisks()
+    except (codec.CodecError, OSError) as error:
+        logger.warning("cannot read the image ledger, keeping all pulled images: error=%s", error)
+        return SavedDisks()
+
+
+def save_disks(disk: Disk, saved: SavedDisks) -> None:
+    """Durably save the disks file. Raises OSError."""
+    disk.mkdir(DIRECTORY)
+    disk.replace(DISKS_FILE, _add_checksum(codec.encode(saved)))
 
 
 def load_networks(disk: Disk) -> SavedNetworks:

@@ -27,6 +27,7 @@ from swarmpy.api.resources.ca import CaApi
 from swarmpy.api.resources.canary import CanaryApi
 from swarmpy.api.resources.certificates import CertificatesApi
 from swarmpy.api.resources.cron import JobRunsApi
+from swarmpy.api.resources.disks import DisksApi
 from swarmpy.api.resources.doctor import DoctorApi
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.extensions import ExtensionsApi
@@ -233,6 +234,7 @@ class ApiServer:
             VolumesApi(context),
             SnapshotsApi(context),
             ImagesApi(context),
+            DisksApi(context),
             InfoApi(context),
             SystemApi(context),
             LogsApi(context),

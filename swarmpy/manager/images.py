@@ -33,6 +33,8 @@ CHECK_INTERVAL = 300.0
 MIN_RETRY_INTERVAL = 2.0
 """Seconds before a failed repair is tried again. It doubles up to `CHECK_INTERVAL`."""
 MAX_TRANSFERS_PER_NODE = 4
+SENT_FIELDS = {Image.__struct_config__.tag_field, "id", "name", "os", "architecture", "config_size", "layers"}
+"""What a node needs to load an image. An older one rejects any field that it does not know."""
 
 
 class ImageReplica:
@@ -91,7 +93,8 @@ class ImageReplica:
         return {}
 
     async def _send(self, node: Node, image: Image) -> None:
-        params = {"id": image.id, "image": msgspec.to_builtins(image)}
+        content = {key: value for key, value in msgspec.to_builtins(image).items() if key in SENT_FIELDS}
+        params = {"id": image.id, "image": content}
         try:
             async with self._control.open_stream(node, transfer.RECEIVE, params) as stream:
                 await transfer.send_blobs(stream, self._store, images.blob_sizes([image]))

@@ -14,6 +14,7 @@ from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscale import Autoscaler
 from swarmpy.manager.control import ManagerControl
 from swarmpy.manager.diagnostics import NetworkDiagnostics
+from swarmpy.manager.disks import DiskKeeper
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
@@ -104,7 +105,7 @@ class Manager:
     ) -> None:
         self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
         self._log, self._store, self._transport = log, store, transport
-        self._clock, self._acme = clock, acme
+        self._clock, self._acme, self._blobs = clock, acme, blobs
         self._handlers: dict[str, CallHandler] = {}
         self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
         self._writer = Writer(log, store, clock)
@@ -324,6 +325,9 @@ class Manager:
                 group.create_task(releases.run(), name="releases")
                 group.create_task(self._drive_canaries(), name="canaries")
                 group.create_task(self._reachability.run(), name="reachability")
+                if self._blobs is not None:
+                    keeper = DiskKeeper(*volumes, self._blobs, self._writer.now)
+                    group.create_task(keeper.run(), name="disks")
                 if self._acme is not None:
                     issuer = issue_certificates(self._store, self._writer.submit, self._clock, self._acme)
                     group.create_task(issuer, name="certificates")

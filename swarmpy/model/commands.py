@@ -490,6 +490,10 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
     ids: tuple[str, ...]
 
 
+class ExpireImages(Command, frozen=True, kw_only=True, tag="expire-images"):
+    """Record which pushed images are in use, and remove those that have dropped out of history."""
+
+
 class UpdateAcme(Command, frozen=True, kw_only=True, tag="update-acme"):
     """POST /swarmpy/v1/acme. None keeps a setting, and "" restores its default.
 
@@ -675,7 +679,7 @@ class RecordSnapshot(Command, frozen=True, kw_only=True, tag="record-snapshot"):
 
 SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot
 
-ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages
+ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
 

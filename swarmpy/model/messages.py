@@ -17,6 +17,7 @@ from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
+from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.volumes import MarkParams
 
 
@@ -56,6 +57,10 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its single-writer volumes. It does not start while a container that is being stopped writes to one."""
     marks: tuple[MarkParams, ...] = ()
     """What to store beside the volumes that it writes to, when it starts."""
+    log_driver: LogDriver | None = None
+    """The cluster's default, if the template has none."""
+    rotate_logs: bool = False
+    """Whether its logs are rotated if neither it nor the Engine has log options."""
 
     @property
     def name(self) -> str:
@@ -175,6 +180,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """See `ClusterUpdate.role_version`."""
     probe_key: bytes = b""
     """Key that authenticates probes between nodes (pki/probe_key)."""
+    disk_threshold: int = 0
     rotation: RotationStep | None = None
 
 
@@ -256,6 +262,8 @@ class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     """Identifies the role change that set `node_role`; see `objects.Node.role_version`."""
     heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
     """The new heartbeat interval in seconds; 0 from an older leader."""
+    disk_threshold: int = 0
+    """The percentage past which the node reports that a disk is filling; 0 for the default."""
     rotation: RotationStep | None = None
 
 

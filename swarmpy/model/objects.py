@@ -942,6 +942,10 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     variants: tuple[Variant, ...] = ()
     pushed_for: dict[str, str] = {}
     """By repository, the stack whose deployer pushed it under that name; see plan/access/boundaries.py."""
+    used_by: str = ""
+    """The name of a service that uses it, or was the last to."""
+    unused_since: int = 0
+    """When it was found to be of no more use (cluster time, ns), or 0; see plan/disks/needs.py."""
 
     @property
     def digest(self) -> str:

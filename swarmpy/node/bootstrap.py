@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
+from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
@@ -24,9 +25,11 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
+from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.features import AUTO_AFFINITY, FEATURE_LEVEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
+from swarmpy.state.snapshot import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,8 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         data_path_port=request.data_path_port or 4789,
         network_keys=KeyRing(seed=entropy.token(32).hex()),
         volume_affinity=AUTO,
+        disk_threshold=DEFAULT_THRESHOLD,
+        log_rotation=True,
         feature_level=AUTO_AFFINITY.level,
     )
     if request.auto_lock:
@@ -109,6 +114,7 @@ def init_command(
 
 def _validate(request: InitRequest) -> None:
     validate_spec(request.spec)
+    disks.admit(ClusterState(), Cluster(id="", spec=request.spec))
     if request.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {request.availability!r} is not active, pause or drain")
     if request.data_path_port and not 1024 <= request.data_path_port <= 49151:

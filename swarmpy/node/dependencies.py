@@ -27,6 +27,7 @@ from swarmpy.ports import (
 from swarmpy.ports.acme import Acme
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
+from swarmpy.ports.disks import DiskPorts
 from swarmpy.ports.doctor import HostDoctor
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.live_volumes import LiveVolumes
@@ -81,6 +82,10 @@ class NodeDependencies(Protocol):
     @property
     def bind_sources(self) -> BindSources | None:
         """The paths that tasks bind-mount; None in the simulator, whose nodes have no such files."""
+
+    @property
+    def disks(self) -> DiskPorts | None:
+        """The host's resources and the Engine's storage; None in the simulator, whose images have no size."""
 
     @property
     def acme(self) -> Acme:

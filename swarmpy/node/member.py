@@ -13,6 +13,7 @@ from typing import Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
+from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.manager.manager import Manager
@@ -121,6 +122,7 @@ class ClusterMember:
             bind_sources=deps.bind_sources,
             restic=lambda: deps.restic,
             live_volumes=lambda: deps.live_volumes,
+            disks=deps.disks,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,
@@ -187,6 +189,11 @@ class ClusterMember:
     def managers(self) -> tuple[tuple[str, str], ...]:
         """(node ID, address) of each known manager."""
         return tuple(self._manager_addresses(self._address_monitor.current.advertise))
+
+    @property
+    def disks(self) -> DiskMonitor | None:
+        """The monitor of this node's disks."""
+        return self._agent.disks
 
     def metrics(self) -> NodeMetrics:
         """Return this node's measurements."""

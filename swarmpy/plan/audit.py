@@ -67,6 +67,7 @@ ROUTINE_COMMANDS = (
     c.AdvanceRestores,
     c.ReportRestore,
     c.ReportSurvey,
+    c.ExpireImages,
     c.AutoscaleService,
     c.DecideCanary,
     c.RecordCertificate,
@@ -194,7 +195,7 @@ def _describe_change(
             return _certificate(old, new)
         case User() | StackGrants() as item:
             return [_user(old, new) if isinstance(item, User) else _grants(old, new)]
-        case Image():
+        case Image() if new is None or not isinstance(command, c.ExpireImages):
             return [_image(old, new)]
         case Release() if new and new.state == "failed" and (old is None or old.state != "failed"):
             fields = {"stack": new.stack, "release": new.number, "services": ",".join(new.failed)}

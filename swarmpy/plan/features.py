@@ -120,6 +120,7 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
 _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.AutoscaleService: AUTOSCALE,
     commands.ControlUpdate: CANARIES,
+    commands.ExpireImages: DISKS,
     commands.RunJob: JOBS,
     commands.RestoreVolumes: VOLUME_RESTORES,
     commands.CancelRestore: VOLUME_RESTORES,

@@ -20,7 +20,7 @@ from swarmpy.model.images import (
     repository_of,
 )
 from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.objects import ADOPTED_LABEL, Image, Variant
+from swarmpy.model.objects import ADOPTED_LABEL, Image, Service, Variant
 from swarmpy.model.specs import service_view
 from swarmpy.plan import features
 from swarmpy.state.snapshot import ClusterState
@@ -114,12 +114,21 @@ def knows_platforms(state: ClusterState) -> bool:
     return True
 
 
+def specs_in_use(service: Service) -> Iterator[tuple[str, str]]:
+    """Yield each spec that the service runs or can be made to run, with the reason for a `Use`."""
+    yield service.spec, "spec"
+    yield service.requested.spec, "spec"
+    if service.canary is not None and service.canary.spec:
+        yield service.canary.spec, "spec"
+    if service.previous_spec:
+        yield service.previous_spec, "rollback"
+
+
 def uses(state: ClusterState) -> dict[str, list[Use]]:
     """Return the uses of each needed image by its ID, with one reason for each service."""
     reasons: dict[tuple[str, str], str] = {}
     for service in state.services:
-        current = ((service.spec, "spec"), (service.requested.spec, "spec"))
-        for spec, reason in (*current, (service.previous_spec or "{}", "rollback")):
+        for spec, reason in specs_in_use(service):
             reasons.setdefault((pushed_id(service_view(spec).task_template.container), service.name), reason)
     for task in state.tasks.rows.values():
         if task.status.state not in TERMINAL:

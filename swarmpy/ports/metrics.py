@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass, field
 
+from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.ports.log import RaftStatus
 from swarmpy.state.snapshot import ClusterState
 
@@ -58,3 +59,4 @@ class NodeMetrics:
     drift_repairs: int
     unreachable_peers: int
     manager: ManagerMetrics | None = None
+    usage: NodeUsage | None = None

@@ -50,6 +50,12 @@ def _task(task: Json) -> Json:
     }
 
 
+async def node_usage(upstream: Upstream) -> Json:
+    """Return what each node's host uses of its CPUs, memory and disks."""
+    usage: Json = await upstream.get("/swarmpy/v1/system/usage")
+    return usage
+
+
 async def service_stats(upstream: Upstream, service_id: str) -> Json:
     """Return one sample of CPU and memory usage for each running task."""
     stats: Json = await upstream.get("/swarmpy/v1/stats", service=service_id)
@@ -148,6 +154,7 @@ QUERIES: dict[str, Query] = {
     "stacks/{stack}/releases": releases.history,
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
+    "usage": node_usage,
     "volumes": volumes,
     "doctor": doctor,
 }

@@ -20,6 +20,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.objects import Certificate, JobRun, JobRuns
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.disks import DiskUsage, NodeUsage
 from swarmpy.ports import RaftMember, RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
 from swarmpy.state.changes import Put
@@ -35,8 +36,9 @@ def become(rig: Rig, role: RaftRole | None) -> LeaderCounters:
     counters, leading = LeaderCounters(), role is RaftRole.LEADER
     status = role and RaftStatus(role, 2, "m1" if leading else None, 9, 9, MEMBERS, frozenset({"m2"}))
     rig.local.shown = replace(rig.local.shown, certificate_validity=(10**18, 4 * 10**18))
+    usage = NodeUsage(disks=(DiskUsage(owner="engine", path="/var/lib/docker", used_bytes=1, free_bytes=3),))
     rig.local.metrics = lambda: NodeMetrics(
-        True, 4, 0, status and ManagerMetrics(status, rig.control.current, leading, counters)
+        True, 4, 0, status and ManagerMetrics(status, rig.control.current, leading, counters), usage
     )
     return counters
 

@@ -37,6 +37,7 @@ class Recorder(socketserver.ThreadingUnixStreamServer):
 
     names: list[str] | None = None
     logins: Any = None
+    recorded: Any = None
     answer = b'{"aux": {"ID": "sha256:1"}}\n'
 
     @property
@@ -53,6 +54,10 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def do_POST(self) -> None:
+        if self.path.endswith("/system/builds"):
+            self.server.recorded = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            self.do_HEAD()
+            return
         body = b""
         while size := int(self.rfile.readline(), 16):
             body += self.rfile.read(size + 2)[:size]
@@ -179,6 +184,7 @@ def test_unreadable_credentials_do_not_stop_a_build(
 
 def test_a_failure_names_buildkit(engine: Recorder, context: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(context))
-    engine.answer = b'{"errorDetail": {"message": "COPY failed"}}\n'
+    engine.answer = b'{"stream": " ---> 0123456789ab\\n"}\n{"errorDetail": {"message": "COPY failed"}}\n'
     with pytest.raises(CommandError, match=r"COPY failed\n.*BuildKit.* may be the cure: install .* buildx"):
         build(engine, context)
+    assert engine.recorded["steps"] == ["0123456789ab"], "the daemon learns what a failed build has left"

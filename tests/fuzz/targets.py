@@ -78,7 +78,7 @@ from swarmpy.model import acme, codec, compression, grants, messages, platforms
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, canary, dependencies, devices, rebalance, releases, routes
+from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Cluster
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
@@ -960,6 +960,14 @@ def route_certificate_secrets(damage: tuple[int, bytes]) -> None:
 def release_history_limits(text: str) -> None:
     with suppress(ValueError):
         assert 1 <= releases.parse_limit(text) <= releases.MAX_LIMIT
+
+
+@target(_joined("1", "0", "9", "5", "%", "-", " ", "²", "off", "on"))
+def disk_settings(text: str) -> None:
+    with suppress(ValueError):
+        assert disks.parse_threshold(text) in (0, *range(disks.MIN_THRESHOLD, disks.MAX_THRESHOLD + 1))
+    with suppress(ValueError):
+        assert disks.parse_rotation(text) is (text == "on")
 
 
 @target(st.tuples(st.lists(st.binary(max_size=12) | st.just(b"\2\0\0\0\0\0\0\3")), st.booleans()))

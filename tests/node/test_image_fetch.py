@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.adapters.images.archive import unpack
 from swarmpy.adapters.images.store import FileBlobStore
@@ -22,6 +23,7 @@ from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Body, EngineError, Peer
 from swarmpy.ports.images import ImagePorts, ReadBlob
+from swarmpy.state.changes import Put
 from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import LAYERS, export
 from tests.plan.test_images import Cluster
@@ -68,6 +70,7 @@ class Rig:
 
     @asynccontextmanager
     async def open_stream(self, _node: Node, _kind: str, params: Body) -> AsyncIterator[End]:
+        self.offered = params
         queues = (asyncio.Queue[Body](), asyncio.Queue[Body]())
         agent = asyncio.create_task(self.fetcher.accept(End(*queues), params))
         yield End(*reversed(queues))
@@ -91,6 +94,12 @@ async def rig(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[R
     yield made
     for replica in made.replicas.values():
         await replica.stop()
+
+
+async def test_nodes_are_offered_only_the_fields_that_older_ones_accept(rig: Rig) -> None:
+    rig.cluster.put(Put(replace(rig.cluster.state.images[rig.image.id], used_by="s", unused_since=1)))
+    await rig.fetch()
+    assert rig.offered["image"].keys().isdisjoint({"used_by", "unused_since"})
 
 
 async def test_concurrent_tasks_share_one_fetch(rig: Rig) -> None:

@@ -11,7 +11,8 @@ from typing import Any
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.tasks.images import ImagePuller
+from swarmpy.agent.tasks.images import ImagePuller, TrackFetch, untracked
+from swarmpy.agent.tasks.log_rotation import LogRotation
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.model.images import id_in_tag
 from swarmpy.plan.agent.tasks import publishing
@@ -42,7 +43,7 @@ class AlreadyCreatedError(Exception):
 class TaskExecutor:
     """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  ports and collaborators
         self,
         engine: Engine,
         networks: EngineNetworks,
@@ -53,6 +54,7 @@ class TaskExecutor:
         *,
         devices: DeviceGrants,
         volumes: Volumes | None = None,
+        track: TrackFetch = untracked,
     ) -> None:
         self._devices, self._volumes = devices, volumes
         self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
@@ -60,8 +62,10 @@ class TaskExecutor:
         self._creates, self._starts, self._puller = (
             ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD),
             ConcurrencyLimiter(MAX_CONCURRENT_STARTS),
-            ImagePuller(engine),
+            ImagePuller(engine, track),
         )
+        self.log_rotation = LogRotation(engine)
+        self._track = track
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
@@ -72,7 +76,8 @@ class TaskExecutor:
         """
         match action:
             case Pull() if self._fetcher is not None and (image_id := id_in_tag(action.image)):
-                await self._fetcher.fetch(image_id, lambda message: self._on_progress(action.key, message))
+                async with self._track(action.image):
+                    await self._fetcher.fetch(image_id, lambda text: self._on_progress(action.key, text))
             case Pull():
                 await self._puller.fetch(action.image, action.auth)
             case Create():
@@ -108,6 +113,8 @@ class TaskExecutor:
         If a connection fails, the container is removed so that the next attempt starts clean.
         """
         config = await self._devices.grant(await self._resolve_interfaces(action.config), action.devices)
+        if action.rotate_logs:
+            config = await self.log_rotation.apply(config)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
         for connection in action.connections:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 
 from swarmpy.agent.limiter import ConcurrencyLimiter
@@ -13,6 +15,10 @@ logger = logging.getLogger(__name__)
 
 MAX_CONCURRENT_PULLS = 3
 """Maximum number of pulls in flight."""
+
+TrackFetch = Callable[[str], AbstractAsyncContextManager[object]]
+"""Wraps the pull or load of an image reference."""
+untracked: TrackFetch = nullcontext
 
 
 @dataclass(slots=True)
@@ -32,7 +38,8 @@ class ImagePuller:
     again, because the tag may have moved.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, track: TrackFetch = untracked) -> None:
+        self._track = track
         self._engine, self._limiter = engine, ConcurrencyLimiter(MAX_CONCURRENT_PULLS)
         self._queues: dict[tuple[str, str], _PullQueue] = {}
 
@@ -57,7 +64,8 @@ class ImagePuller:
         if "@sha256:" in image and await self._engine.has_image(image):
             return
         try:
-            await self._engine.pull(image, auth)
+            async with self._track(image):
+                await self._engine.pull(image, auth)
         except (EngineUnavailableError, DownloadError):
             raise
         except EngineError as error:

@@ -44,6 +44,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET /configs", "GET /configs/{id}",
         "GET ~/permissions", "GET ~/grants", "GET ~/status", "GET ~/summary", "GET ~/explain", "GET ~/stats",
         "GET ~/traffic",
+        "GET ~/system/usage",
         "GET ~/routes", "GET ~/internal-ca", "GET ~/images", "GET ~/volumes", "POST ~/progress",
         "GET ~/services/{id}/progress", "GET ~/services/{id}/runs", "GET ~/services/{id}/rebalance",
     ),
@@ -99,6 +100,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET|POST ~/snapshots", "GET ~/snapshots/{id}", "GET|POST|DELETE ~/snapshot-settings",
         "POST ~/images/push",  # it takes any image from the manager's Engine
         "GET|POST ~/users", "GET|POST|DELETE ~/users/{id}", "POST ~/users/{id}/rotate", "GET|POST ~/listener",
+        "GET ~/system/df", "POST ~/system/prune", "POST ~/system/builds",
         "POST ~/images/prune", "POST ~/rebalance", "POST ~/stacks/{name}/grants",
     ),
     **dict.fromkeys(ALTERNATIVES, Rule(ADMIN)),

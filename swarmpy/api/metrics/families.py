@@ -23,6 +23,7 @@ from swarmpy.api.render import service_status
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, User
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, STATUS_CLASSES, Versions
 from swarmpy.plan.cron import runs
 from swarmpy.plan.routes import certificates
@@ -86,6 +87,8 @@ class _NodeCollector(Collector):
             return
         yield from _agent(self.metrics)
         yield from _requests(self.requests)
+        if self.metrics.usage is not None:
+            yield from _host(self.metrics.usage)
         if (manager := self.metrics.manager) is None:
             return
         yield from _raft(manager)
@@ -147,6 +150,16 @@ def _requests(totals: Mapping[str, Versions]) -> Iterator[Metric]:
     yield durations
 
 
+def _host(usage: NodeUsage) -> Iterator[Metric]:
+    yield _gauge("host_cpu_usage_ratio", "The share of all CPUs that is in use.", usage.cpu_percent / 100)
+    yield _gauge("host_memory_used_bytes", "Memory that is not available.", usage.memory_used_bytes)
+    yield _gauge("host_memory_total_bytes", "The host's memory.", usage.memory_total_bytes)
+    disks = [({"owner": disk.owner, "path": disk.path}, disk) for disk in usage.disks]
+    for field in ("used_bytes", "free_bytes", "used_inodes", "free_inodes"):
+        text = f"The {field.replace('_', ' ')} of the directory's file system."
+        yield _gauge(f"disk_{field}", text, ((labels, getattr(disk, field)) for labels, disk in disks))
+
+
 def _raft(manager: ManagerMetrics) -> Iterator[Metric]:
     raft = manager.raft
     voters = {member.id for member in raft.members if member.voter}
@@ -204,6 +217,11 @@ def _nodes(state: ClusterState) -> Iterator[Metric]:
         "node_problem",
         "Whether the node reports that it cannot start tasks.",
         ((key, bool(node.description.problem)) for key, node in nodes),
+    )
+    yield _gauge(
+        "node_disk_pressure",
+        "1 if a disk of the node is filling up, 2 if it is nearly full.",
+        ((key, 1 + disk.is_full if (disk := node.description.disk) else 0) for key, node in nodes),
     )
     yield _gauge(
         "node_running_tasks",

@@ -31,6 +31,7 @@ GROUPS = {
     ),
     "stack": ("Manage stacks from Compose files", "swarmpy.cli.commands.stack.table"),
     "swarm": ("Manage the swarm", "swarmpy.cli.commands.swarm.table"),
+    "system": ("Manage the disk space of all nodes", "swarmpy.cli.commands.disks.table"),
     "user": ("Manage users and their tokens", "swarmpy.cli.commands.users.table"),
     "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volumes.table"),
 }

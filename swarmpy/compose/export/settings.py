@@ -8,6 +8,7 @@ from typing import Any
 
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.export.values import duration
+from swarmpy.model.labels import disks
 
 _AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
@@ -15,6 +16,8 @@ _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
     ("SubnetSize",): (24, "init --default-addr-pool-mask-length"),
     ("DataPathPort",): (4789, "init --data-path-port"),
     ("Spec", "Labels", _AFFINITY_LABEL): ("auto", "swarm update --volume-affinity"),
+    ("Spec", "Labels", disks.THRESHOLD_LABEL): ("85", "swarm update --disk-threshold"),
+    ("Spec", "Labels", disks.ROTATION_LABEL): (disks.ON, "swarm update --log-rotation"),
     ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): (5, "swarm update --task-history-limit"),
     ("Spec", "Dispatcher", "HeartbeatPeriod"): (5 * 10**9, "swarm update --dispatcher-heartbeat"),
     ("Spec", "CAConfig", "NodeCertExpiry"): (90 * 86400 * 10**9, "swarm update --cert-expiry"),
@@ -34,11 +37,18 @@ def notes(cluster: Json) -> list[str]:
             command, _, flag = setter.rpartition(" ")
             flags = shlex.join(f"{flag}={text}" for text in _flag_values(path[-1], value))
             result.append(f"cluster: {'.'.join(path)}: not in the files; use 'swarmpy {command} {flags}'")
+    if name := dig(cluster, "Spec", "TaskDefaults", "LogDriver", "Name"):
+        options = dig(cluster, "Spec", "TaskDefaults", "LogDriver", "Options") or {}
+        flags = shlex.join([f"--log-driver={name}", *(f"--log-opt={key}={options[key]}" for key in options)])
+        result.append(
+            f"cluster: Spec.TaskDefaults.LogDriver: not in the files; use 'swarmpy swarm update {flags}'"
+        )
     labels = dig(cluster, "Spec", "Labels") or {}
     without_flag = {
-        "Spec.Labels": {key: value for key, value in labels.items() if key != _AFFINITY_LABEL},
+        "Spec.Labels": {
+            key: value for key, value in labels.items() if ("Spec", "Labels", key) not in _SETTINGS
+        },
         "Spec.CAConfig.ExternalCAs": dig(cluster, "Spec", "CAConfig", "ExternalCAs"),
-        "Spec.TaskDefaults.LogDriver": dig(cluster, "Spec", "TaskDefaults", "LogDriver"),
     }
     return result + [
         f"cluster: {field}: left out, because no flag sets {json.dumps(value, ensure_ascii=False)}"

@@ -33,6 +33,7 @@ from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.disks import settings as disks
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -310,6 +311,7 @@ class Dispatcher:
             root_cert=state.cluster.root_cert if state.cluster else "",
             probe_key=derive_probe_key(ca_rotation.authorities(state.cluster).key) if state.cluster else b"",
             rotation=cluster.rotation,
+            disk_threshold=cluster.disk_threshold,
         )
 
     def _cluster_message(self, state: ClusterState, node: Node | None) -> m.ClusterUpdate:
@@ -319,6 +321,7 @@ class Dispatcher:
             role_version=node.role_version if node else 0,
             heartbeat_seconds=self._heartbeats.period / HEARTBEATS_PER_PERIOD,
             rotation=_rotation_step(state.cluster),
+            disk_threshold=disks.threshold(state),
         )
 
     async def _send_cluster(self, session: Session) -> bool:

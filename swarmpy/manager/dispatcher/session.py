@@ -13,6 +13,7 @@ from swarmpy.model.kinds import REGISTRY, Reference
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import template_view
+from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
@@ -54,6 +55,8 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         node_networks=tuple(node_local),
         exclusive_volumes=tuple(sorted(exclusive_volumes(state, service, task))),
         marks=start_marks(state, service, task),
+        log_driver=None if task.view.log_driver else disks.default_log_driver(state),
+        rotate_logs=disks.rotates_logs(state),
     )
 
 

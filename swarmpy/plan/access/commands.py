@@ -152,6 +152,7 @@ RULES: dict[type[c.Command], Rule] = {
     **dict.fromkeys((c.ClaimDelivery, c.RecordDelivery), admin_only),
     **dict.fromkeys((c.ConfigureSnapshots, c.StartSnapshot, c.RecordSnapshot), admin_only),
     c.PruneImages: admin_only,
+    c.ExpireImages: admin_only,
 }
 """A command that is not listed is for admins only."""
 

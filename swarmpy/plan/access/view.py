@@ -123,9 +123,9 @@ them. A kind with None, or without an entry, is for admins only.
 
 @lru_cache(maxsize=20_000)
 def redact_spec(text: str) -> str:
-    """Return a service spec or task template (JSON) without the values that are often credentials."""
+    """Return a spec or task template (JSON) without the values that are often credentials."""
     raw = parse_spec(text)
-    template = raw.get("TaskTemplate", raw)
+    template = raw.get("TaskTemplate", raw.get("TaskDefaults", raw))
     container = template.get("ContainerSpec", {})
     if "Env" in container:
         container["Env"] = [f"{entry.partition('=')[0]}=" for entry in container["Env"]]
@@ -199,6 +199,8 @@ class View:
                 rows[item.id] = item if self._user.role == "deployer" else self._redact(earlier, name, item)
             tables[kind.table] = Table(rows)
         cluster = state.cluster and Cluster(**{key: getattr(state.cluster, key) for key in CLUSTER_FIELDS})
+        if cluster and (driver := cluster.view.task_defaults.log_driver) and driver.options:
+            cluster = replace(cluster, spec=redact_spec(cluster.spec))
         return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)
 
     def _redact(self, earlier: dict[tuple[str, str], tuple[Any, Any]], kind: str, item: Any) -> Any:

@@ -71,8 +71,8 @@ def _admit(
             return _admit_network(now, state, command)
         case _ if isinstance(command, c.VolumeCommand):
             return volume.admit(now, state, command)
-        case c.RecordImage() | c.RecordPlatforms() | c.UntagImage() | c.PruneImages():
-            return images.admit(state, command)
+        case _ if isinstance(command, c.ImageCommand):
+            return images.admit(now, state, command)
         case _:
             return _admit_cluster(now, state, command, voters)
 

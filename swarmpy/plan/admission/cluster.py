@@ -13,9 +13,10 @@ from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan import features
-from swarmpy.plan.admission import network
+from swarmpy.plan.admission import limits, network
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
@@ -59,7 +60,8 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
     )
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
-    return [Put(item, cause) for item in (command.cluster, node, ingress)], Result(id=command.node_id)
+    created = disks.admit(state, command.cluster)
+    return [Put(item, cause) for item in (created, node, ingress)], Result(id=command.node_id)
 
 
 def _check_routes(state: ClusterState, text: str) -> None:
@@ -84,11 +86,9 @@ def validate_spec(text: str) -> None:
             f"invalid heartbeat period {view.heartbeat_seconds:.9g} s: nodes would be marked down "
             "between heartbeats; use at least 100ms (the default is 5s)"
         )
-    if view.task_defaults.log_driver is not None and view.task_defaults.log_driver.name:
-        raise InvalidArgument(
-            "TaskDefaults.LogDriver is not supported: set --log-driver on each service, or set the "
-            "default in /etc/docker/daemon.json on each node"
-        )
+    if (driver := view.task_defaults.log_driver) is not None:
+        for problem in limits.log_problems(driver.name, driver.options):
+            raise InvalidArgument(f"invalid TaskDefaults.LogDriver: {problem}")
     if view.ca_config.external_cas:
         raise InvalidArgument(
             "CAConfig.ExternalCAs is not supported: swarmpy uses its own CA; omit this field"
@@ -121,6 +121,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         updated = replace(updated, feature_level=features.AUTO_AFFINITY.level)
     if history.check_limit(updated.view.labels) and features.require(state, [features.RELEASES]):
         updated = replace(updated, feature_level=features.RELEASES.level)
+    updated = disks.admit(state, updated)
     updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
         updated = ca_rotation.start(state, updated, command.root_rotation)

@@ -22,11 +22,12 @@ from swarmpy.model.objects import Image
 from swarmpy.model.syntax.grammar import short_image
 from swarmpy.plan import images
 from swarmpy.plan.admission.validate import check_image
+from swarmpy.plan.disks import needs
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def admit(state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c.Result]:
+def admit(now: int, state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c.Result]:
     """Return the changes and result of a command on images. Raises ClusterError."""
     match command:
         case c.RecordImage(name=""):
@@ -42,6 +43,8 @@ def admit(state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c
             if (image := images.find(state, name)) is None:
                 raise NotFound(f"no pushed image is named {name}: see 'swarmpy image ls'")
             return [_untag(image, name)], c.Result(id=image.id)
+        case c.ExpireImages():
+            return needs.expire_pushed(now, state), c.Result()
         case c.PruneImages():
             unused = (image.id for image in images.unused(state, command.ids))
             return [Delete("image", image_id, "image prune") for image_id in unused], c.Result()
@@ -61,10 +64,11 @@ def checked_name(reference: str) -> str:
 
 def _record(state: ClusterState, image: Image, name: str) -> list[Put]:
     known, previous = state.images.get(image.id), images.find(state, name)
-    if known is not None and known is previous and known.layers == image.layers:
+    if known is not None and known is previous and known.layers == image.layers and not known.unused_since:
         return []
     tags = tuple(sorted({name, *(known.tags if known else ())}))
-    recorded = Put(replace(known or image, name=name, tags=tags, layers=image.layers), "image push")
+    pushed = replace(known or image, name=name, tags=tags, layers=image.layers, used_by="", unused_since=0)
+    recorded = Put(pushed, "image push")
     return [recorded] if previous is None or previous is known else [_untag(previous, name), recorded]
 
 

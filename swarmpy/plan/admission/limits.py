@@ -141,7 +141,7 @@ def _problems(task: TaskTemplate) -> Iterator[str]:
     for mount in container.mounts:
         yield from (f"invalid mount at {mount.target[:200]}: {problem}" for problem in _mount_problems(mount))
     if task.log_driver is not None:
-        yield from _log_problems(task.log_driver.name, task.log_driver.options)
+        yield from log_problems(task.log_driver.name, task.log_driver.options)
 
 
 def _resource_problems(resources: Resources) -> Iterator[str]:
@@ -256,8 +256,8 @@ def _creation_problems(mount: Mount) -> Iterator[str]:
         yield "the local driver needs the options type and device; for a directory, use type=none and o=bind"
 
 
-def _log_problems(driver: str, options: Mapping[str, str]) -> Iterator[str]:
-    """Only the drivers that write files are checked. The others can be plugins, or change with the Engine."""
+def log_problems(driver: str, options: Mapping[str, str]) -> Iterator[str]:
+    """Check the options of the drivers that write files. Others can be plugins, or change with the Engine."""
     if driver not in ("json-file", "local"):
         return
     for key, value in options.items():

@@ -38,6 +38,7 @@ from swarmpy.plan.rebalance.notes import rebalance_notes
 from swarmpy.plan.scheduler.explain import (
     NodeVerdict,
     cheapest_remedy,
+    disk_note,
     evaluate_nodes,
     format_bytes,
     format_cpus,
@@ -428,4 +429,6 @@ def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
         for task in cluster_state.tasks_on(node.id)
         if holds_resources(task.status.state)
     )  # fmt: skip
+    if note := disk_note(node):
+        summary += f"; {note}"
     return Explanation("node", node.id, node.hostname, summary, cluster_state.at, tasks)

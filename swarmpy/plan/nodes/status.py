@@ -35,6 +35,11 @@ def is_shutting_down(node: Node | None) -> bool:
     return node is not None and node.description.problem == MESSAGE_SHUTTING_DOWN
 
 
+def is_nearly_full(node: Node) -> bool:
+    """Return whether the node should get only the tasks that fit nowhere else, for lack of disk space."""
+    return node.description.disk is not None and node.description.disk.is_full
+
+
 def is_usable(node: Node | None) -> bool:
     """Return whether tasks may remain on the node: it exists and is not down, shutting down or drained."""
     if node is None or not is_reachable(node) or is_shutting_down(node):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Task
+from swarmpy.plan.nodes.status import is_nearly_full
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
@@ -72,7 +73,9 @@ class Replicas:
         for task in movable:
             self.movable.setdefault(task.node_id, []).append(task)
         self._eligible = {
-            key for key, info in layout.infos.items() if info.ready and passes_static_filters(required, info)
+            key
+            for key, info in layout.infos.items()
+            if info.ready and not is_nearly_full(info.node) and passes_static_filters(required, info)
         }
         self._branches: dict[str, list[Branch]] = {}
         self._counts = Counter[Branch]()

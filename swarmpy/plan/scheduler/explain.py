@@ -5,7 +5,7 @@ The scheduler stops at the first failing filter; this module reports all of them
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
@@ -67,7 +67,19 @@ def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
         )
         for node in nodes
     ]
-    return sorted(results, key=lambda item: (item.node, item.node_id))
+    noted = map(_with_disk_note, nodes, results)
+    return sorted(noted, key=lambda item: (item.node, item.node_id))
+
+
+def disk_note(node: Node) -> str:
+    """Return why the scheduler avoids the node although tasks fit on it, or ""."""
+    disk = node.description.disk
+    return f"{disk.text}, so it gets only tasks that cannot run elsewhere" if disk and disk.is_full else ""
+
+
+def _with_disk_note(node: Node, verdict: NodeVerdict) -> NodeVerdict:
+    note = disk_note(node)
+    return replace(verdict, reasons=(*verdict.reasons, note)) if note else verdict
 
 
 def cheapest_remedy(results: list[NodeVerdict]) -> str:

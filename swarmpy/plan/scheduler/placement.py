@@ -255,11 +255,13 @@ class SchedulingPass:
         ranker = NodeRanker(
             self._node_set, task_group.fit_key, service_id, self._recent_failures(service_id, spec_version)
         )
-        return (
-            ranker.spread_nodes(candidates, self._service_nodes(service_id))
-            if task_group.requirements.spread
-            else ranker.best_nodes(candidates)
-        )
+        last_resort = candidates & self._node_set.nearly_full
+        for nodes in filter(None, (candidates ^ last_resort, last_resort)):
+            if task_group.requirements.spread:
+                taken = candidates if nodes == last_resort else 0  # `_placed` lacks this group's tasks so far
+                yield from ranker.spread_nodes(nodes, self._service_nodes(service_id) | taken)
+            else:
+                yield from ranker.best_nodes(nodes)
 
     def _service_nodes(self, service_id: str) -> NodeMask:
         """Return the nodes that have tasks of the service, including those assigned in this pass."""

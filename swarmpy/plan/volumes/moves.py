@@ -11,7 +11,7 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.nodes.status import is_nearly_full, is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
@@ -123,15 +123,15 @@ def choose_target(
     failed_on: Sequence[str] = (),
 ) -> str:
     """Return the ID of the least loaded node that fits the volumes' users. Nodes in `failed_on` come last,
-    and before them those with data of their own, which refuse the move. Raises FailedPrecondition if no node
-    fits.
+    and before them those with data of their own, which refuse the move, and those with a nearly full disk.
+    Raises FailedPrecondition if no node fits.
     """
     infos = [node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
     last_failure = {node_id: number for number, node_id in enumerate(failed_on, 1)}
 
-    def rank(info: NodeInfo) -> tuple[int, bool, int]:
+    def rank(info: NodeInfo) -> tuple[int, bool, bool, int]:
         occupied = any(is_occupied(state, name, info.node.id) for name in names)
-        return last_failure.get(info.node.id, 0), occupied, info.active_tasks
+        return last_failure.get(info.node.id, 0), occupied, is_nearly_full(info.node), info.active_tasks
 
     obstacles: list[str] = []
     for info in sorted(infos, key=rank):

@@ -146,7 +146,7 @@ class SimDependencies:
         self.entropy = machine.make_entropy()
         self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
         self.engine = machine.make_engine()
-        self.images = None
+        self.images = self.disks = None
         self.acme = machine.sim.acme
         self.doctor = None
         self.messenger = machine.sim.messenger

@@ -186,7 +186,7 @@ async def test_not_a_manager(rig: Rig, state: str, manager: bool, text: str) -> 
 
 async def test_default_log_driver_is_rejected(rig: Rig) -> None:
     _, shown = await rig.call("GET", "/swarm")
-    spec = {**shown["Spec"], "TaskDefaults": {"LogDriver": {"Name": "syslog"}}}
+    spec = {**shown["Spec"], "TaskDefaults": {"LogDriver": {"Name": "local", "Options": {"size": "1"}}}}
     path = f"/swarm/update?version={shown['Version']['Index']}"
     status, said = await rig.call("POST", path, spec)
     assert (status, "TaskDefaults.LogDriver" in said["message"]) == (400, True)

@@ -7,9 +7,10 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 from collections import deque
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from swarmpy.cli.commands.images.build_plan import read_dockerfile
@@ -22,6 +23,8 @@ from swarmpy.compose.build import Build
 
 TAIL_LINES = 30
 """Lines of a quiet build's output that are shown if it fails."""
+RECORD_TIMEOUT = 5.0
+"""Seconds to wait for the daemon to record a build. It continues without the client."""
 _BUILDKIT_SYNTAX = re.compile(
     r"""(?imx)
     ^\#\s*syntax\s*=
@@ -32,6 +35,7 @@ _BUILDKIT_SYNTAX = re.compile(
     """
 )
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
+_STEP_IMAGE = re.compile(r"^ ---> ([0-9a-f]{12})$")
 BUILDX_ADVICE = "install the docker CLI with its buildx plugin on this host"
 _EMULATION_HINT = (
     "RUN needs emulation for another architecture: install qemu-user-static where the Engine runs, or "
@@ -94,12 +98,24 @@ def build_all(client: Client, builds: Sequence[Build], *, quiet: bool) -> None:
             ) from None
 
 
+@contextmanager
+def _recorded(client: Client, build: Build, steps: list[str] | None) -> Iterator[None]:
+    """Tell the daemon what the block's build has left, even a failed one, so that it may remove it."""
+    started = time.monotonic()
+    try:
+        yield
+    finally:
+        body = {"seconds": time.monotonic() - started, "tags": [build.image, *build.tags], "steps": steps}
+        with suppress(CommandError):  # an older daemon, or one that has gone: the build then stays
+            Client(client.host, timeout=RECORD_TIMEOUT).call("POST", "/swarmpy/v1/system/builds", body)
+
+
 def _run(client: Client, build: Build, *, buildx: bool) -> Generator[str, None, None]:
     dockerfile = read_dockerfile(build)
     needed = buildkit_reason(build, dockerfile, os.environ)
     remedy = classic_reason(build, os.environ) if buildx else BUILDX_ADVICE
     if needed or not remedy:
-        with engine_socket(client) as host:
+        with _recorded(client, build, None), engine_socket(client) as host:
             yield from _run_cli(host, build, needed, buildx=buildx)
         return
     from swarmpy.cli.commands.images import classic_build
@@ -109,8 +125,15 @@ def _run(client: Client, build: Build, *, buildx: bool) -> Generator[str, None, 
             f"Warning: {build.where}: the classic builder's result can differ from Docker Compose's: "
             f"{escape_control(differences)}. To build with BuildKit, {remedy}."
         )
+    steps: list[str] = []
     try:
-        yield from classic_build.run_classic(client, build, dockerfile)
+        with (
+            _recorded(client, build, steps),
+            closing(classic_build.run_classic(client, build, dockerfile)) as lines,
+        ):
+            for line in lines:
+                steps += _STEP_IMAGE.findall(line)
+                yield line
     except CommandError as error:
         raise CommandError(
             f"{error}\nThe Engine's classic builder was used. Docker Compose uses BuildKit, which accepts "

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.disks.handlers import USAGE_HEADERS, usage_columns
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -65,6 +66,13 @@ def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def _shows_usage(format_: str, *, quiet: bool) -> bool:
+    """The figures take a request to each node, so they are fetched only if they are printed."""
+    if format_ in ("", "table"):
+        return not quiet
+    return any(word in format_ for word in ("json", *USAGE_HEADERS))
+
+
 def ls(parsed: ParsedArgs) -> int:
     """List nodes, sorted by hostname."""
     client = Client(parsed.host)
@@ -78,7 +86,11 @@ def ls(parsed: ParsedArgs) -> int:
         columns = (*_DEFAULT_COLUMNS, _VERSION_COLUMN)
     else:
         rows = [{name: value for name, value in row.items() if name != _VERSION_COLUMN} for row in rows]
-    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=quiet)
+    format_ = parsed.get_str("format")
+    if _VERSION_COLUMN in columns and _shows_usage(format_, quiet=quiet) and (usage := usage_columns(client)):
+        rows = [row | dict.fromkeys(USAGE_HEADERS, "-") | usage.get(row["ID"], {}) for row in rows]
+        columns += tuple(USAGE_HEADERS)
+    print_list(rows, _HEADERS | USAGE_HEADERS, columns, format_=format_, quiet=quiet)
     for node in nodes if not quiet else ():
         if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
             warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))

@@ -8,6 +8,7 @@ from typing import Any
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
 from swarmpy.cli.commands.swarm import acme, listener
+from swarmpy.cli.commands.swarm.disks import apply_disk_settings
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
@@ -68,6 +69,7 @@ def init(parsed: ParsedArgs) -> int:
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)
+    apply_disk_settings(spec, parsed)
     if parsed.has("autolock"):
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
@@ -226,6 +228,7 @@ def update(parsed: ParsedArgs) -> int:
     locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
+    apply_disk_settings(spec, parsed)
     apply_route_settings(spec, parsed)
     if parsed.has("release-history-limit"):
         ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.service.routes import SETTING_FLAGS
+from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
 
@@ -49,6 +50,7 @@ SPEC_FLAGS = (
     ),
     EXTERNAL_CA,
     *SETTING_FLAGS,
+    *DISK_FLAGS,
     Flag(
         "max-snapshots",
         UINT,

@@ -17,6 +17,7 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
     Healthcheck,
+    LogDriver,
     Mount,
     Port,
     Privileges,
@@ -88,7 +89,7 @@ def create_body(
         "Tty": spec.tty,
         "OpenStdin": spec.open_stdin,
         "StopTimeout": math.ceil(spec.grace_seconds),
-        "HostConfig": _host_config(template, spec, ports),
+        "HostConfig": _host_config(template, spec, ports, template.log_driver or task.log_driver),
     }
     connections = _connections(task, networks)
     if _has_endpoint_sysctls(node.engine_version):
@@ -215,10 +216,12 @@ def _port_key(port: Port) -> str:
 
 
 def _host_config(
-    template: TaskTemplate, spec: ContainerSpec, ports: Mapping[str, list[dict[str, str]]]
+    template: TaskTemplate,
+    spec: ContainerSpec,
+    ports: Mapping[str, list[dict[str, str]]],
+    log: LogDriver | None,
 ) -> dict[str, Any]:
     dns = spec.dns_config
-    log = template.log_driver
     optional: dict[str, Any] = {
         "Mounts": [_mount(mount) for mount in spec.mounts if not _is_tmpfs_with_options(mount)],
         "Tmpfs": {mount.target: _tmpfs(mount) for mount in spec.mounts if _is_tmpfs_with_options(mount)},

@@ -147,6 +147,7 @@ class Create:
     mounts: Mounts | None = None
     devices: Request = NOTHING
     """Not part of `config`: the executor adds it after checking the host's device files."""
+    rotate_logs: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -312,10 +312,8 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         return (*reports, Report(local.id, rejected))
     if not local.prepared:
         return (*reports, Pull(local.id, str(body["Image"]), local.assigned.auth))
-    return (
-        *reports,
-        Create(local.id, local.assigned.name, body, connections, mounts, _device_request(local)),
-    )
+    task, devices = local.assigned, _device_request(local)
+    return (*reports, Create(local.id, task.name, body, connections, mounts, devices, task.rotate_logs))
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:

@@ -18,9 +18,9 @@ import {
   time,
 } from "../components.js";
 import { h } from "../dom.js";
-import { bytes, capitalize, count, rounded, sum } from "../format.js";
+import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
 import { nodeStatus, severity, taskStatus } from "../health.js";
-import { byName, sorted, store, where } from "../store.js";
+import { byName, poll, sorted, store, where } from "../store.js";
 import { legend, tiles } from "./tiles.js";
 
 export const roleOf = (node) => (node.manager === "leader" ? "Leader" : capitalize(node.role));
@@ -39,7 +39,41 @@ function reservations(node, tasks) {
   return h("div.reservations", row("CPUs reserved", "nano_cpus", cpus), row("Memory reserved", "memory_bytes", bytes));
 }
 
-export function nodesView() {
+/** Start polling, and return a function that renders what a node's host really uses. */
+function usageMeters(signal) {
+  const result = poll("usage", signal, { interval: 5000 });
+  const row = (label, used, total, text, limit = 0.9) =>
+    h(
+      "div",
+      { key: label },
+      h("div.split", muted(label), h("span", text)),
+      meter(total, [used > limit * total ? "warn" : "accent", used]),
+    );
+  const percent = (used, total) => `${Math.ceil((100 * used) / total)}%`;
+  const diskRow = (node, unit, label, format) => {
+    const [used, free] = [(disk) => disk[`used_${unit}`], (disk) => disk[`free_${unit}`]];
+    const total = (disk) => used(disk) + free(disk);
+    const disk = node.usage.disks.filter(total).sort((a, b) => used(b) / total(b) - used(a) / total(a))[0];
+    const text = disk && `${percent(used(disk), total(disk))}, ${format(free(disk))} free`;
+    return disk && row(label, used(disk), total(disk), text, 0.85);
+  };
+  return ({ id }) => {
+    const node = result.data?.nodes.find((entry) => entry.id === id);
+    if (!node) return null;
+    if (!node.usage) return h("div.reservations", h("p.muted", `No usage figures: ${node.error}`));
+    const { cpu_percent: cpu, memory_used_bytes: memory, memory_total_bytes: installed } = node.usage;
+    return h(
+      "div.reservations",
+      row("CPU used", cpu, 100, `${Math.round(cpu)}%`),
+      row("Memory used", memory, installed, `${bytes(memory)} / ${bytes(installed)}`),
+      diskRow(node, "bytes", "Disk used", bytes),
+      diskRow(node, "inodes", "Inodes used", number),
+    );
+  };
+}
+
+export function nodesView({ signal }) {
+  const usage = usageMeters(signal);
   const listing = new Listing("nodes", 24);
   const nodeCard = (node) => {
     const tasks = where("tasks", "node", node.id);
@@ -56,6 +90,7 @@ export function nodesView() {
         badge(nodeStatus(node)),
       ),
       tiles(tasks),
+      usage(node),
       reservations(node, tasks),
     );
   };
@@ -99,7 +134,8 @@ const TASK_COLUMNS = [
   { title: "ID", cell: (task) => muted(mono(task.id.slice(0, 12))), wide: true },
 ];
 
-export function nodeView({ id }) {
+export function nodeView({ id, signal }) {
+  const usage = usageMeters(signal);
   const listing = new Listing("tasks");
   return () => {
     const node = store.nodes.get(id);
@@ -133,6 +169,7 @@ export function nodeView({ id }) {
             "Allocation",
             muted(count(tasks.length, "task")),
             tiles(tasks, { limit: 500 }),
+            usage(node),
             reservations(node, tasks),
           ),
         ),

@@ -1,0 +1,91 @@
+"""`ProcResources`: the host's use of CPU, memory and disks, from /proc and statvfs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from swarmpy.model.streams.disks import CONTAINERD, ENGINE, STATE, DiskUsage, NodeUsage
+
+CONTAINERD_ROOT = "/var/lib/containerd"
+"""Where the containerd image store is by default. The Engine does not report it."""
+MIN_CPU_PERIOD = 1.0
+"""Minimum seconds over which the CPU's use is averaged."""
+
+
+class ProcResources:
+    """Implements `HostResources`."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._state_dir = str(state_dir)
+        self._engine_dirs: dict[str, str] = {}
+        self._ticks, self._ticks_at, self._cpu_percent = (0, 0), float("-inf"), 0.0
+
+    def locate(self, engine_info: Mapping[str, Any]) -> None:
+        """Find the Engine's directories."""
+        root, status = engine_info.get("DockerRootDir"), engine_info.get("DriverStatus") or ()
+        self._engine_dirs = {ENGINE: str(root)} if root else {}
+        if ["driver-type", "io.containerd.snapshotter.v1"] in status:
+            self._engine_dirs[CONTAINERD] = CONTAINERD_ROOT
+
+    async def measure(self) -> NodeUsage:
+        """Return the current use. A file system can block, so it is read in a thread."""
+        directories = self._engine_dirs | {STATE: self._state_dir}
+        disks = await asyncio.to_thread(tuple, _read_disks(directories))
+        total, available = _read_memory()
+        return NodeUsage(
+            cpu_percent=self._read_cpu(),
+            memory_used_bytes=total - available,
+            memory_total_bytes=total,
+            disks=disks,
+        )
+
+    def _read_cpu(self) -> float:
+        if (now := time.monotonic()) >= self._ticks_at + MIN_CPU_PERIOD:
+            with open("/proc/stat", "rb") as file:
+                ticks = list(map(int, file.readline().split()[1:9]))  # guests' time is in the user time
+            total, idle = sum(ticks), ticks[3] + ticks[4]
+            if (elapsed := total - self._ticks[0]) > 0:
+                self._cpu_percent = min(100.0, max(0.0, 100 - 100 * (idle - self._ticks[1]) / elapsed))
+            self._ticks, self._ticks_at = (total, idle), now
+        return self._cpu_percent
+
+    async def log_bytes(self, container_ids: list[str]) -> int:
+        """Return the size of the files of the drivers json-file and local."""
+        root = self._engine_dirs.get(ENGINE)
+        folders = [Path(root, "containers", key) for key in container_ids] if root else []
+        return await asyncio.to_thread(sum, _log_sizes(folders))
+
+
+def _read_disks(directories: Mapping[str, str]) -> Iterator[DiskUsage]:
+    for owner, path in directories.items():
+        with suppress(OSError):
+            found = os.statvfs(path)
+            yield DiskUsage(
+                owner=owner,
+                path=path,
+                used_bytes=(found.f_blocks - found.f_bfree) * found.f_frsize,
+                free_bytes=found.f_bavail * found.f_frsize,
+                used_inodes=max(0, found.f_files - found.f_ffree),
+                free_inodes=found.f_favail if found.f_files else 0,
+            )
+
+
+def _read_memory() -> tuple[int, int]:
+    """Return the total and the available bytes."""
+    with open("/proc/meminfo", "rb") as file:
+        kibibytes = {name: int(value) for name, value, *_ in map(bytes.split, file)}
+    return kibibytes[b"MemTotal:"] << 10, kibibytes[b"MemAvailable:"] << 10
+
+
+def _log_sizes(folders: list[Path]) -> Iterator[int]:
+    for folder in folders:
+        with suppress(OSError):  # removed or rotated meanwhile
+            yield from (
+                path.stat().st_size for path in (*folder.glob("*.log*"), *folder.glob("local-logs/*"))
+            )

@@ -1,0 +1,1 @@
+"""`swarmpy system`: the disk space of all nodes."""

@@ -1,0 +1,46 @@
+"""The flags of `swarm init` and `swarm update` for the disk threshold and the defaults for logs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.cli.parser.definitions import CommandError, Flag, ParsedArgs
+from swarmpy.cli.parser.values import LIST, STRING, choice, parse_key_values
+from swarmpy.model.labels import disks
+
+FLAGS = (
+    Flag(
+        "disk-threshold",
+        STRING,
+        'Percentage of a disk past which nodes remove unused images, or "off" (swarmpy extension)',
+    ),
+    Flag("log-driver", STRING, 'Logging driver for services that set none, or "" for each Engine\'s own'),
+    Flag("log-opt", LIST, "Options of that logging driver"),
+    Flag(
+        "log-rotation",
+        choice(disks.ON, disks.OFF),
+        'Rotate the logs of tasks that have no log options ("on", "off"; swarmpy extension)',
+    ),
+)
+_LABELS = {
+    "disk-threshold": (disks.THRESHOLD_LABEL, disks.parse_threshold),
+    "log-rotation": (disks.ROTATION_LABEL, disks.parse_rotation),
+}
+
+
+def apply_disk_settings(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    """Write the given flags into a cluster spec. Raises CommandError."""
+    for flag, (label, parse) in _LABELS.items():
+        if parsed.has(flag):
+            try:
+                parse(parsed.get_str(flag))
+            except ValueError as error:
+                raise CommandError(str(error)) from None
+            spec["Labels"] = {**(spec.get("Labels") or {}), label: parsed.get_str(flag)}
+    name, options = parsed.get_str("log-driver"), parse_key_values(parsed.get_list("log-opt"))
+    if options and not name:
+        raise CommandError(
+            "--log-opt requires --log-driver: the driver and its options are replaced together"
+        )
+    if parsed.has("log-driver"):
+        spec["TaskDefaults"] = {"LogDriver": {"Name": name, "Options": options}} if name else {}

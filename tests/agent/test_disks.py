@@ -1,0 +1,121 @@
+"""A node's monitor and cleanup, driven through the manager's end of the stream."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.clock import SystemClock
+from swarmpy.adapters.disk import FileDisk
+from swarmpy.agent.disks.cleanup import DiskStreams
+from swarmpy.agent.disks.monitor import DiskMonitor
+from swarmpy.agent.local_state import LocalState
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
+from swarmpy.plan.disks.ledger import EngineImage
+from swarmpy.ports import EngineError
+from swarmpy.ports.disks import DiskPorts
+from swarmpy.streams import disks
+from tests.node.test_image_fetch import End
+from tests.plan.harness import make_node
+
+
+class Host:
+    """A node whose disk has room for 100 units. Each image takes 10."""
+
+    def __init__(self, directory: Path) -> None:
+        self.disk, self.present, self.reports = FileDisk(directory), {}, []
+        self.on_removal = None
+
+    async def start(self) -> None:
+        self.monitor = DiskMonitor(
+            DiskPorts(self, self), self.disk, SystemClock(), LocalState(), self.reports.append
+        )
+        await self.monitor.restore()
+        self.monitor.set_threshold(85)
+
+    async def pull(self, *names: str) -> None:
+        for name in names:
+            async with self.monitor.fetching(name):
+                self.present[name] = EngineImage(id=name, tags=(f"{name}:latest",), size=10)
+            await self.monitor.poll()
+
+    async def prune(self, *needed: str, level: int = 2, **params) -> str:
+        report, node = disks.PruneReport(), make_node("w1", feature_level=level)
+        await disks.prune(self.open_stream, node, PruneParams(**params), needed, report)
+        return "".join(item.name[0] for item in report.removals)
+
+    @asynccontextmanager
+    async def open_stream(self, _node, kind: str, params) -> AsyncIterator[End]:
+        queues = (asyncio.Queue(), asyncio.Queue())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(DiskStreams(self.monitor, "c").handlers()[kind](End(*queues), params))
+            yield End(*reversed(queues))
+
+    async def measure(self) -> NodeUsage:
+        used = 10 * len(self.present)
+        return NodeUsage(disks=(DiskUsage(owner=ENGINE, path="/d", used_bytes=used, free_bytes=100 - used),))
+
+    async def log_bytes(self, _ids: list[str]) -> int:
+        return 0
+
+    async def images(self, _cluster_id: str = "") -> list[EngineImage]:
+        return list(self.present.values())
+
+    async def identify(self, reference: str) -> tuple[str, int]:
+        return reference, 0
+
+    async def remove_image(self, image: EngineImage) -> None:
+        del self.present[image.id]
+        if self.on_removal:
+            await self.on_removal()
+
+
+@pytest.fixture
+async def host(tmp_path: Path) -> AsyncIterator[Host]:
+    made = Host(tmp_path)
+    await made.start()
+    yield made
+    made.disk.close()
+
+
+async def test_a_cleanup_stops_below_the_mark_and_a_restart_forgets_nothing(host: Host) -> None:
+    host.present["u"] = EngineImage(id="u", tags=("u:latest",))
+    await host.pull(*"hgfedcba")
+    await host.start()
+    await host.monitor.poll()
+    assert await host.prune("h:latest", dry_run=True) == "gfedcba"
+    assert await host.prune("h:latest", below=80) == "gf"
+    assert [report and report.level for report in host.reports] == ["filling", None]
+
+
+async def test_an_image_that_a_task_asks_for_during_the_cleanup_stays(host: Host) -> None:
+    await host.pull(*"abc")
+    host.on_removal = lambda: host.pull("b")
+    assert await host.prune() == "ac"
+
+
+async def test_an_image_that_does_not_fit_starts_a_cleanup_below_the_threshold(host: Host) -> None:
+    await host.pull(*"ab")
+    with pytest.raises(EngineError):
+        async with host.monitor.fetching("large"):
+            raise EngineError("write /d/layer: no space left on device")
+    await host.monitor.poll()
+    assert await host.prune(below=80) == "ab"
+    assert [report and report.level for report in host.reports] == ["filling", None]
+
+
+async def test_a_damaged_ledger_gives_all_images_to_the_user(host: Host, tmp_path: Path) -> None:
+    await host.pull("a")
+    (path := tmp_path / "agent/disks").write_bytes(path.read_bytes()[:-1])
+    await host.start()
+    assert await host.prune() == ""
+
+
+async def test_an_older_node_is_not_asked(host: Host) -> None:
+    with pytest.raises(FailedPrecondition, match=r"w1 runs a swarmpy older than 0\.3\.0"):
+        await host.prune(level=1)

@@ -1,0 +1,111 @@
+"""The disk threshold, log rotation and the default log driver."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels.disks import ROTATION_LABEL, THRESHOLD_LABEL
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import User
+from swarmpy.model.specs import LogDriver
+from swarmpy.plan.access.view import View
+from swarmpy.plan.agent.tasks.container import create_body
+from swarmpy.plan.disks import logs, settings
+from swarmpy.plan.template import NodeContext
+from swarmpy.state.changes import Put
+from tests.plan.harness import spec
+from tests.plan.test_images import Cluster
+
+SYSLOG = {"LogDriver": {"Name": "syslog", "Options": {"tag": "a"}}}
+
+
+def update(stage: Cluster, **fields: object) -> tuple[int, bool]:
+    stage.submit(c.UpdateCluster(version=stage.state.cluster.version, spec=json.dumps(fields)))
+    return settings.threshold(stage.state), settings.rotates_logs(stage.state)
+
+
+def test_an_upgraded_cluster_has_both_off_and_a_spec_without_labels_changes_neither() -> None:
+    stage = Cluster(feature_level=2, role=Role.MANAGER)
+    assert (update(stage), stage.state.cluster.feature_level) == ((0, False), 0)
+    assert update(stage, Labels={THRESHOLD_LABEL: "70%", ROTATION_LABEL: "on"}) == update(stage) == (70, True)
+    assert stage.state.cluster.feature_level == 2
+    assert (
+        update(stage, Labels={THRESHOLD_LABEL: "off", ROTATION_LABEL: "off"}) == update(stage) == (0, False)
+    )
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"Labels": {THRESHOLD_LABEL: text}} for text in ("", "0", "96", "085", "8.5")),
+        {"Labels": {ROTATION_LABEL: "yes"}},
+        {"TaskDefaults": {"LogDriver": {"Options": {"tag": "a"}}}},
+        {"TaskDefaults": {"LogDriver": {"Name": "json-file", "Options": {"max-size": "big"}}}},
+    ],
+)
+def test_bad_settings_are_refused(fields: dict) -> None:
+    with pytest.raises(InvalidArgument):
+        update(Cluster(feature_level=2), **fields)
+
+
+def test_older_nodes_are_named() -> None:
+    with pytest.raises(FailedPrecondition, match="every manager: upgrade or demote w1"):
+        update(Cluster(role=Role.MANAGER), Labels={THRESHOLD_LABEL: "85"})
+    with pytest.raises(FailedPrecondition, match="every node: upgrade or remove w1"):
+        update(Cluster(), TaskDefaults=SYSLOG)
+
+
+def test_only_admins_see_the_default_drivers_options() -> None:
+    stage = Cluster(feature_level=2)
+    update(stage, TaskDefaults=SYSLOG)
+    seen = View(User(id="u", name="u", role="viewer")).of(stage.state)
+    assert settings.default_log_driver(seen).options == {"tag": ""}
+
+
+def test_the_default_driver_applies_to_services_without_one() -> None:
+    stage = Cluster(feature_level=2)
+    update(stage, TaskDefaults=SYSLOG)
+    configs = []
+    for name, template in (("plain", {}), ("own", {"LogDriver": {"Name": "none"}})):
+        (task,) = stage.tasks(stage.create(spec(name, template=template)))
+        body, _ = create_body(build_assignment(task, None, stage.state), NodeContext("n"), "c", {})
+        configs.append(body["HostConfig"]["LogConfig"])
+    assert configs == [{"Type": "syslog", "Config": {"tag": "a"}}, {"Type": "none", "Config": {}}]
+
+
+@pytest.mark.parametrize(
+    ("requested", "engine", "rotated"),
+    [
+        ("", "json-file", True),
+        ("json-file", "syslog tag", True),
+        ("", "json-file tag", False),
+        ("json-file", "json-file max-size", False),
+        ("json-file tag", "json-file", False),
+        ("", "journald", False),
+        ("local", "json-file", False),
+    ],
+)
+def test_rotation_yields_to_any_other_setting(requested: str, engine: str, rotated: bool) -> None:
+    def driver(text: str) -> LogDriver:
+        name, *options = text.split(" ")
+        return LogDriver(name=name, options=dict.fromkeys(options, "1"))
+
+    assert logs.needs_rotation(driver(requested), driver(engine)) is rotated
+
+
+@pytest.mark.parametrize(
+    ("level", "reported", "unlimited"), [(2, True, True), (2, False, False), (1, False, True)]
+)
+def test_unlimited_logs_are_reported_or_presumed(level: int, reported: bool, unlimited: bool) -> None:
+    stage = Cluster(feature_level=level)
+    key = stage.create(spec("app"))
+    stage.run_agents()
+    (task,) = stage.running(key)
+    stage.put(Put(replace(task, status=replace(task.status, unlimited_logs=reported))))
+    assert logs.has_unlimited_logs(stage.state, stage.state.services[key]) is unlimited
