@@ -19,6 +19,7 @@ from swarmpy.api.users.settings import ListenerSettings
 from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
 
+LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 SPEC: dict[str, Any] = {
     "Name": "web",
     "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1.25"}},
@@ -54,12 +55,8 @@ class Rig:
 
 
 @pytest.fixture
-def listener_settings() -> ListenerSettings:
-    return ListenerSettings(host="127.0.0.1", check_seconds=0.05)
-
-
-@pytest.fixture
-async def rig(listener_settings: ListenerSettings) -> AsyncIterator[Rig]:
+async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
+    """An indirect parameter replaces the settings of the TLS listener."""
     # Not tmp_path: a Unix socket path is limited to 107 characters.
     directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
     engine = FakeEngine(directory / "engine.sock")
@@ -73,8 +70,8 @@ async def rig(listener_settings: ListenerSettings) -> AsyncIterator[Rig]:
         f"unix://{engine.path}",
         clock=clock,
         entropy=FakeEntropy(),
-        listener=listener_settings,
         messenger=AppriseMessenger(),
+        listener=getattr(request, "param", LOOPBACK),
     )
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))

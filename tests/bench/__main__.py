@@ -47,6 +47,7 @@ BENCHES = (
     Bench("raft_state", 3, "Raft snapshots and restarts with 100,000 tasks",
           trial=("--tasks", "20000", "--nodes", "100")),
     Bench("calls", 12, "API latency, compared with Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
+    Bench("users", 2, "the API over TLS, compared with the socket", trial=("--calls", "5", *ONCE)),
     Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
           trial=("--lines", "1000", *ONCE)),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),

@@ -6,6 +6,7 @@ of any accepted input; any other exception is a failure.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import io
 import json
@@ -16,8 +17,8 @@ import ssl
 import tarfile
 import tempfile
 import warnings
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -46,17 +47,20 @@ from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
 from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
+from swarmpy.api.images.upload import BodyReader
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
 from swarmpy.cli.commands.images import dockerignore
+from swarmpy.cli.commands.images.upload import read_export
 from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
 from swarmpy.cli.commands.task_access.port_forward import parse_ports
+from swarmpy.cli.commands.users.table import parse_lifetime
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
-from swarmpy.client import http1
+from swarmpy.client import contexts, http1, tcp
 from swarmpy.client.frames import split_frames
 from swarmpy.client.ssh import address as ssh_address
 from swarmpy.client.ssh import multiplexer
@@ -74,13 +78,13 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import acme, codec, compression, grants, messages, platforms
+from swarmpy.model import acme, codec, compression, grants, messages, platforms, user_tokens
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
-from swarmpy.model.objects import Cluster
+from swarmpy.model.objects import Blob, Cluster
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
@@ -1118,6 +1122,55 @@ def image_platforms(text: str) -> None:
         return
     assert platforms.parse(platform) == platform
     assert not set(platform) & set(",=")
+
+
+@target(
+    _joined("tcp://", "m1", ".", ":", "2376", ",", "[::1]", "@", "/", "90", "d", "h", "SWMUSR-1-", "a" * 8)
+)
+def tcp_addresses_tokens_and_lifetimes(text: str) -> None:
+    with suppress(CommandError):
+        addresses = tcp.parse_addresses(text)
+        assert tcp.parse_addresses(",".join(map(str, addresses))) == addresses
+    with suppress(ValueError):
+        assert len(user_tokens.pin_of(text)) == 64
+    with suppress(ValueError):
+        assert 0 <= parse_lifetime(text) < 2**62
+
+
+@target(_joined('{"current":"a","contexts":', '{"a":', '{"host":', '"h"', ',"token":', "}", "}}}", "[]", "1"))
+def context_files(text: str) -> None:
+    with suppress(ValueError):
+        stored = contexts.decode(text.encode(errors="replace"))
+        assert contexts.decode(stored.encode()) == stored
+
+
+@target(st.lists(st.tuples(st.integers(-12_000, 1_500), st.binary(max_size=8)), max_size=3))
+def image_exports_on_the_client(edits: list[tuple[int, bytes]]) -> None:
+    data = bytearray(export())
+    for offset, replacement in edits:
+        data[offset : offset + len(replacement)] = replacement
+    with suppress(ValueError):
+        assert b"rootfs" in read_export(io.BytesIO(data)).config
+
+
+@target(st.lists(st.sampled_from([b"\n", b"layer", b"\x1f\x8b\x08"]) | st.binary(min_size=1, max_size=600)))
+def image_uploads(chunks: list[bytes]) -> None:
+    """However a body is split, a layer is accepted only with its own content."""
+
+    async def arriving() -> AsyncIterator[bytes]:
+        for chunk in chunks:
+            yield chunk
+
+    async def read() -> None:
+        reader = BodyReader(arriving())
+        with suppress(InvalidArgument):
+            assert await reader.line() == b"".join(chunks).partition(b"\n")[0]
+            blob = Blob(f"sha256:{hashlib.sha256(b'layer').hexdigest()}", 5)
+            assert b"".join([data async for data in reader.blob(blob)]) == b"layer"
+
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(read())
+        loop.run_until_complete(loop.shutdown_asyncgens())
 
 
 _ROUTE_TEXTS = st.builds(

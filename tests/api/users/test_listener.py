@@ -15,13 +15,12 @@ from swarmpy.api.users.settings import ListenerSettings
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.specs import SECOND
 from swarmpy.state.serialization import save
+from tests.api.conftest import LOOPBACK
 from tests.api.users.conftest import LISTENER, USERS, Remote, eventually, free_port, head, read_to_end
-
-LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 
 def limits(**changes: float) -> pytest.MarkDecorator:
-    return pytest.mark.parametrize("listener_settings", [replace(LOOPBACK, **changes)], ids=[""])
+    return pytest.mark.parametrize("rig", [replace(LOOPBACK, **changes)], indirect=True, ids=[""])
 
 
 def forged(token: str) -> str:

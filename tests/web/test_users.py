@@ -1,0 +1,37 @@
+"""The dashboard in Chromium, connected with a user's token."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.async_api import expect
+
+from swarmpy.plan.stack import NAMESPACE_LABEL
+from tests.api.users.conftest import USERS, Remote, remote
+from tests.web.browser import act, browser_page, dashboard_process, go, row
+
+__all__ = ["remote"]
+pytestmark = [pytest.mark.browser, pytest.mark.slow, pytest.mark.full]
+
+
+async def test_only_permitted_actions_are_offered(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = remote.rig
+    monkeypatch.setenv("SWARMPY_TOKEN", await remote.user("ann", "deployer", Stacks=["shop"]))
+    key = await rig.create(Name="shop_web", Labels={NAMESPACE_LABEL: "shop"})
+    await rig.create(Name="bank_web", Labels={NAMESPACE_LABEL: "bank"})
+    async with dashboard_process(remote.host) as url, browser_page() as page:
+        buttons = page.locator(".page-header button")
+        await page.goto(url)
+        await go(page, "Nodes", "host2")
+        await expect(buttons).to_have_count(0)
+        await go(page, "Services")
+        await expect(row(page, "shop_web")).to_have_count(1)
+        await expect(row(page, "bank_web")).to_have_count(0)
+        await go(page, "Services", "shop_web")
+        await act(page, "Scale", replicas=3)
+        assert rig.control.current.services[key].view.replicas == 3
+
+        await rig.call("POST", f"{USERS}/ann", {"Role": "viewer"})
+        await expect(page.locator("footer")).to_contain_text("ann (viewer)")
+        await expect(buttons).to_have_count(0)
+        await rig.call("DELETE", f"{USERS}/ann")
+        await expect(page.get_by_role("alert")).to_contain_text("its user was removed")
