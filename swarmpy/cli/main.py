@@ -24,6 +24,7 @@ from swarmpy.cli.parser.definitions import (
     ParsedArgs,
 )
 from swarmpy.cli.parser.suggestions import did_you_mean, suggest
+from swarmpy.client import contexts
 
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
@@ -103,17 +104,10 @@ def _dispatch(argv: list[str]) -> int:
         print(root_help())
         return 0
     if global_args.has("context"):
-        _select_context(global_args)
+        if global_args.has("host") or not global_args.get_str("context"):
+            raise CommandError("--context needs a name, and cannot be combined with --host", EXIT_BAD_FLAG)
+        contexts.override(global_args.get_str("context"))
     return _dispatch_command(rest, global_args.get_str("host"))
-
-
-def _select_context(global_args: ParsedArgs) -> None:
-    """Make --context override the environment. Every client of this process then finds the same token."""
-    if global_args.has("host") or not global_args.get_str("context"):
-        raise CommandError("--context needs a name, and cannot be combined with --host", EXIT_BAD_FLAG)
-    os.environ["SWARMPY_CONTEXT"] = global_args.get_str("context")
-    for variable in ("SWARMPY_HOST", "SWARMPY_TOKEN"):
-        os.environ.pop(variable, None)
 
 
 def _dispatch_command(argv: list[str], host: str) -> int:

@@ -78,6 +78,13 @@ def load() -> Contexts:
         raise CommandError(f"cannot read {path()}: {reason}; repair or remove it") from None
 
 
+def override(name: str) -> None:
+    """Put a context in effect for every client of this process, whatever the environment says."""
+    os.environ["SWARMPY_CONTEXT"] = name
+    for variable in ("SWARMPY_HOST", "SWARMPY_TOKEN"):
+        os.environ.pop(variable, None)
+
+
 def selected() -> Context | None:
     """Return the context in effect, or None for the default one. Raises CommandError."""
     contexts = load()

@@ -97,4 +97,6 @@ class InfoApi:
         result["Managers"] = sum(bool(node.manager_address) for node in state.nodes)
         if state.cluster is not None:
             result["Cluster"] = render.cluster(state.cluster)
+            if state.cluster.api is not None and state.cluster.api.port:
+                result["SwarmpyApiPort"] = state.cluster.api.port
         return result

@@ -43,7 +43,8 @@ _OPTIONAL_FIELDS: dict[str | None, frozenset[str]] = {
         "Description": "CSIInfo Engine Hostname Platform Resources SwarmpyBalancer SwarmpyDevices TLSInfo",
         "Status": "Addr Message State",
         "ManagerStatus": "Addr Leader Reachability",
-        "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers SwarmpyBalancer Warnings",
+        "Swarm": "Cluster Error Managers NodeAddr Nodes RemoteManagers SwarmpyApiPort SwarmpyBalancer "
+        "Warnings",
     }.items()
 }
 """Optional fields by parent key; "" is the root. Objects not listed, such as labels, may lack any key."""

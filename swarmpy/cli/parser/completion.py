@@ -9,6 +9,7 @@ from __future__ import annotations
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command, CommandError, Flag, ParsedArgs
+from swarmpy.client import contexts
 from swarmpy.client.api import Client, is_ssh
 
 BASH = r"""# swarmpy completion for bash: source <(swarmpy completion bash)
@@ -64,6 +65,8 @@ def candidates(before: list[str], last: str, host: str) -> list[str]:
         flag = words.pop(0)
         if flag in ("-H", "--host") and words:
             host = words.pop(0)
+        elif flag in ("-c", "--context") and words:
+            contexts.override(words.pop(0))
     if not words:
         return _top_level_candidates(last)
     word = words.pop(0)

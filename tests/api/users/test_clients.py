@@ -25,6 +25,7 @@ async def test_user_commands(remote: Remote) -> None:
     row = (await remote.local("user", "ls")).out.splitlines()[1]
     assert row.split() == ["ci", "deployer", "blog,", "shop", "exec", "active", "2024-02-12T22:13:20Z"]
     assert json.loads((await remote.local("user", "inspect", "ci")).out)[0]["Stacks"] == ["blog", "shop"]
+    assert f" API Port: {remote.port}\n" in (await remote.local("info")).out
     removed = await remote.local("user", "rm", "ci", "nobody")
     assert (removed.code, removed.out, "user nobody not found" in removed.err) == (1, "ci\n", True)
 

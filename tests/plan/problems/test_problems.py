@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import JobRun, JobRuns, Release
+from swarmpy.model.objects import JobRun, JobRuns, Release, User
 from swarmpy.pki import ca
 from swarmpy.plan.problems.model import DAY
 from swarmpy.plan.problems.registry import find_problems
@@ -109,6 +109,17 @@ def test_certificates_near_expiry():
         ("critical", "w1", "Certificate not renewed"),
         ("warning", "Cluster", "Root CA expiring"),
     ]
+
+
+def test_a_user_near_expiry():
+    cluster = PlanHarness()
+    lifetimes = {"ci": cluster.now + 90 * DAY, "guest": cluster.now + DAY, "root": 0}
+    cluster.put(
+        *(Put(User(id=name, name=name, role="admin", expires_at=end)) for name, end in lifetimes.items())
+    )
+    assert found(cluster) == []
+    cluster.now += 85 * DAY
+    assert found(cluster) == [("warning", "ci", "User expiring")]
 
 
 def test_a_route_that_cannot_get_a_certificate():

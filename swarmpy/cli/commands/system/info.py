@@ -54,6 +54,7 @@ def _manager_lines(swarm: dict[str, Any]) -> list[str]:
              f" Nodes: {swarm.get('Nodes', 0)}"]  # fmt: skip
     for text, value in (
         ("Data Path Port", cluster.get("DataPathPort")),
+        ("API Port", swarm.get("SwarmpyApiPort")),
         ("Task History Retention Limit", (spec.get("Orchestration") or {}).get("TaskHistoryRetentionLimit")),
         ("Snapshot Interval", (spec.get("Raft") or {}).get("SnapshotInterval")),
         ("Heartbeat Period", _format_duration((spec.get("Dispatcher") or {}).get("HeartbeatPeriod"))),
