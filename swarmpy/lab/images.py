@@ -3,7 +3,8 @@
 - busybox:latest: a shell and its tools.
 - sleeper:latest: sleeps indefinitely and exits immediately on SIGTERM.
 - web:1, web:2: an HTTP server on port 80 (or $PORT) that returns its version, its hostname and the client's
-  address. `/?delay=SECONDS` delays the response. It finishes accepted requests before exiting.
+  address. `/?delay=SECONDS` delays the response, and $STATUS sets its status. It finishes accepted requests
+  before exiting.
 
 The build is reproducible, so image IDs are the same on all nodes.
 """
@@ -34,6 +35,7 @@ _CGI_SCRIPT = """#!/bin/sh
 case "$QUERY_STRING" in delay=*) sleep "${QUERY_STRING#delay=}";; esac
 client=${REMOTE_ADDR#[}  # an IPv4 client of the IPv6 socket is [::ffff:ADDRESS]
 client=${client%]}
+[ -z "$STATUS" ] || printf 'Status: %s Error\\r\\n' "$STATUS"
 printf 'Content-Type: text/plain\\r\\n\\r\\nversion=%s host=%s client=%s\\n' \
     "$VERSION" "$(hostname)" "${client#::ffff:}"
 """

@@ -89,10 +89,18 @@ class LoadGenerator:
     """
 
     def __init__(
-        self, targets: list[str], *, timeout: float, rate: float, max_requests: int, keep_alive: bool
+        self,
+        targets: list[str],
+        *,
+        timeout: float,
+        rate: float,
+        max_requests: int,
+        keep_alive: bool,
+        host: str = "",
     ) -> None:
         self._targets = itertools.cycle(targets)
         self._timeout, self._max_requests, self._keep_alive = timeout, max_requests, keep_alive
+        self._headers = ({} if keep_alive else {"Connection": "close"}) | ({"Host": host} if host else {})
         self._interval = 1 / rate if rate else 0.0
         self._next_send_at = time.monotonic()
         self._issued = 0
@@ -159,7 +167,7 @@ class LoadGenerator:
         """Send a request and wait for the first response byte. Raises one of `CLOSED_ERRORS` if the server
         closes first.
         """
-        connection.request("GET", "/", headers={} if self._keep_alive else {"Connection": "close"})
+        connection.request("GET", "/", headers=self._headers)
         if not connection.sock.recv(1, socket.MSG_PEEK):
             raise http.client.RemoteDisconnected("connection closed without a response")
 
@@ -189,6 +197,7 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--until-eof", action="store_true", help="stop when stdin is closed")
     parser.add_argument("--keep-alive", action="store_true", help="reuse connections")
+    parser.add_argument("--host", default="", help="the Host header, for a route")
     return parser
 
 
@@ -201,6 +210,7 @@ def main(argv: list[str] | None = None) -> int:
         rate=options.rate,
         max_requests=options.requests,
         keep_alive=options.keep_alive,
+        host=options.host,
     )
     for signum in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signum, lambda *_: load.stopped.set())

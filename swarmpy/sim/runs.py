@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from swarmpy.sim.scenarios.outcome import Outcome
 
-SCENARIOS = ("cluster", "consensus", "volumes", "releases")
+SCENARIOS = ("cluster", "consensus", "volumes", "releases", "canaries")
 
 
 class TracebackRecorder(logging.Handler):
@@ -68,10 +68,11 @@ def run_seed(
                 seed, managers=managers or (1, 3)[seed % 2], workers=2 if workers is None else workers,
                 duration=duration or 120.0, faults=faults, sink=sink,
             ).run()  # fmt: skip
-        elif scenario == "releases":
+        elif scenario in ("releases", "canaries"):
+            from swarmpy.sim.scenarios.canaries import CanaryScenario
             from swarmpy.sim.scenarios.releases import ReleaseScenario
 
-            outcome = ReleaseScenario(
+            outcome = (ReleaseScenario if scenario == "releases" else CanaryScenario)(
                 seed,
                 managers=managers or 3,
                 workers=1 if workers is None else workers,

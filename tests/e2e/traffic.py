@@ -36,7 +36,9 @@ class Traffic:
 
 
 @contextmanager
-def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool = False) -> Iterator[Traffic]:
+def traffic(
+    cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool = False, host: str = ""
+) -> Iterator[Traffic]:
     """Send requests round-robin to `targets` (HOST:PORT) for the duration of the block.
 
     `keep_alive` reuses connections. On an emulated host (`timeout_scale`), the rate is lower and timeouts are
@@ -56,6 +58,7 @@ def traffic(cluster: Cluster, *targets: str, rate: float = 40, keep_alive: bool 
         *targets,
     ]
     command += ["--keep-alive"] if keep_alive else []
+    command += ["--host", host] if host else []
     pipe = subprocess.PIPE
     process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
     assert process.stdout is not None

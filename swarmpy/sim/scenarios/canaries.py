@@ -1,0 +1,145 @@
+"""The canaries scenario: good and bad versions of a service under load, whose leader dies during each."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from swarmpy.model.commands import ControlUpdate, CreateService, UpdateService
+from swarmpy.model.labels import ROUTES_LABEL, canary
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import CanaryDecision, Service
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.fakes.environment import Simulation
+from swarmpy.sim.faults.base import REGISTRY
+from swarmpy.sim.faults.nemesis import Nemesis
+from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.state.snapshot import ClusterState
+
+SERVICE, HOST, ROUNDS = "web", "shop.test", 4
+STEPS = "20%:6s,50%:6s"
+PROMOTION = [("start", 0), ("step", 20), ("step", 50), ("promote", 50)]
+"""The decisions about a good version."""
+FAULTS = ("kill-leader", "blackout")
+GOOD, ERRORS, CRASH = "app", "app-500", "crash"
+REQUESTS_PER_TICK, TICK = 25, 0.25
+
+
+def _spec(image: str) -> str:
+    labels = {canary.LABEL: STEPS, ROUTES_LABEL: f"{HOST},port=80,tls=off"}
+    template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": 3}}
+    return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
+
+
+class CanaryScenario(OperatedScenario):
+    """Rounds of one new version and one fault. Each decision must be made once, and be the right one."""
+
+    def __init__(
+        self, seed: int, *, managers: int, workers: int, faults: Sequence[str] | None = None,
+        sink: Callable[[str], None] | None = None,
+    ) -> None:  # fmt: skip
+        sim = Simulation(seed, sink=sink, max_time=(ROUNDS + 2) * 2 * SETTLE_TIMEOUT)
+        super().__init__(sim, sim.make_rng("canaries"), managers, workers)
+        self._faults = FAULTS if faults is None else faults
+        self._nemesis = Nemesis(sim, ())
+        self._decisions: dict[int, tuple[CanaryDecision, ...]] = {}
+        """Those seen so far, by canary."""
+        self._accepted = {f"{GOOD}:0"}
+        """The images that replicas may run."""
+        self._user_aborted = False
+
+    @property
+    def _service(self) -> Service:
+        return self._state.services[SERVICE]
+
+    def _check(self) -> None:
+        if SERVICE not in self._state.services or (found := self._service.canary) is None:
+            return
+        known = self._decisions.get(found.spec_version, ())
+        if found.decisions[: len(known)] != known:
+            self.sim.report_violation("decision-kept", f"{known} became {found.decisions}")
+        self._decisions[found.spec_version] = found.decisions
+        if found.state == "promoted":
+            self._accepted.add(self._service.view.task_template.container.image)
+        for task in self._state.tasks:
+            if not task.is_canary and task.view.container.image not in self._accepted:
+                self.sim.report_violation("stable-replicas", f"{task.name} runs {task.view.container.image}")
+
+    async def _send_requests(self) -> None:
+        while True:
+            await asyncio.sleep(TICK)
+            proxy = self._rng.choice(list(self.sim.machines.values())).kernel.proxy
+            bad = (task.id for task in self._state.tasks if task.view.container.image.startswith(ERRORS))
+            proxy.statuses = dict.fromkeys(bad, 500)
+            with suppress(ConnectionRefusedError):
+                for _ in range(REQUESTS_PER_TICK):
+                    await proxy.request(HOST)
+
+    async def _deploy(self, control: ControlPlane, state: ClusterState, image: str) -> None:
+        if (service := state.services.get(SERVICE)) is None:
+            await control.submit(CreateService(id=SERVICE, spec=_spec(image)))
+        else:
+            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=_spec(image)))
+
+    async def _abort(self, control: ControlPlane, _state: ClusterState) -> None:
+        await control.submit(ControlUpdate(services=(SERVICE,), action="abort"))
+        self._user_aborted = True
+
+    async def _inject_fault(self, *, abort: bool) -> None:
+        """Strike while the tasks start, in a step, as one ends, or just after a user's abort."""
+        await asyncio.sleep(self._rng.choice((0.02, 1.0, 4.0, 7.0, 14.0)) * self._rng.uniform(0.8, 1.2))
+        if abort:
+            await self._attempt(self._abort)
+        name = self._rng.choice(self._faults) if self._faults else ""
+        if name and (undo := REGISTRY[name].inject(self.sim, None, self._rng)):
+            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
+            await asyncio.sleep(self._rng.uniform(1.0, 15.0))
+            undo()
+
+    def _unsettled(self) -> Iterator[str]:
+        yield from self._missing_nodes()
+        if SERVICE not in self._state.services:
+            yield "the service has not been created"
+        elif (running := self._service.active_canary) is not None:
+            yield f"the canary has not ended: {running.reason}"
+        elif not compute_progress(self._state, self._service).converged:
+            yield "the service has not converged"
+        elif any(task.is_canary and task.desired is TaskState.RUNNING for task in self._state.tasks):
+            yield "a canary task is left"
+
+    def _check_round(self, image: str) -> None:
+        found = self._service.canary
+        assert found is not None
+        made = [(decision.action, decision.percent) for decision in found.decisions]
+        if made[:-1] != PROMOTION[: len(made) - 1] or (found.state == "promoted" and made != PROMOTION):
+            self.sim.report_violation("decision-once", f"the decisions about {image} were {made}")
+        is_good = image.startswith(f"{GOOD}:") and not self._user_aborted
+        # A power cut ends the canary's tasks, which counts against it.
+        excused = is_good and found.state == "aborted" and found.reason.startswith(("task ", "requested"))
+        if found.state != ("promoted" if is_good else "aborted") and not excused:
+            self.sim.report_violation("right-decision", f"{image} was {found.state}: {found.reason}")
+        self._user_aborted = False
+
+    async def main(self) -> None:
+        """Form the cluster, create the service and run the rounds."""
+        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim.heal()
+        await self._wait_for(self._missing_nodes)
+        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
+        await self._wait_for(self._unsettled)
+        load = asyncio.create_task(self._send_requests())
+        for version in range(1, ROUNDS + 1):
+            image = f"{self._rng.choice((GOOD, GOOD, ERRORS, CRASH))}:{version}"
+            await self._attempt(partial(self._deploy, image=image))
+            await self._inject_fault(abort=self._rng.random() < 0.2)
+            sim.heal()
+            await self._wait_for(self._unsettled)
+            self._check_round(image)
+        observer.cancel()
+        load.cancel()
+        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
+            sim.report_violation("no-crash", error)
