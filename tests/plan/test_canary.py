@@ -23,6 +23,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.releases.admission import admit
+from swarmpy.plan.volumes import survey
 from swarmpy.state import invariants
 from swarmpy.state.changes import Put
 from tests.plan.stack.harness import file, node, service
@@ -60,6 +61,8 @@ class Canaries(Releases):
 
     def settle(self, rounds=6):
         for _ in range(rounds):
+            if due := survey.next_survey(self.state):
+                self.submit(replace(due, volumes={one.id: () for one in self.state.nodes}))
             super().settle(1)
             for one, running in status.with_canaries(self.state):
                 if command := progression.decide(self.now, self.state, one, running, self.window):
@@ -316,7 +319,8 @@ def test_what_a_deployment_does_to_a_running_canary(running):
     running.deploy(web(2, labels={"team": "a"}))
     assert status.live_tasks(running.state, running.web) == [task]
     assert running.web.view.labels["team"] == "a"
-    running.deploy(web(3))
+    [step] = running.deploy(web(3))
+    assert step.notes == ("the new version replaces the running canary, with the steps 25%",)
     assert running.versions() == ("1111", "3")
     assert running.actions() == [("replace", 25), ("start", 0), ("step", 25)]
     running.deploy(web(1))
@@ -429,6 +433,18 @@ def test_a_volume_cannot_become_single_writer_during_a_canary():
     h.scale(2)
     with pytest.raises(InvalidArgument, match="only one task may write"):
         h.scale(1)
+
+
+def test_a_shared_volume_neither_records_nor_duplicates_a_canary_task():
+    h = Canaries()
+    for version in (1, 2):
+        h.deploy(web(version, mounts=[DATA]))
+    [task] = status.live_tasks(h.state, h.web)
+    assert {user.slot for volume in h.state.volumes for user in volume.users} == {1, 2, 3, 4}
+    h.submit(c.HoldVolume(name="data", node_id=task.node_id, holder="export", ttl=10**9))
+    assert {item.view.container.image for item in h.tasks() if item.is_canary} == {"app:2"}
+    h.settle()
+    assert h.versions() == ("1111", "2")
 
 
 def test_a_candidate_whose_port_was_taken_is_not_promoted(h):

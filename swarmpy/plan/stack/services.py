@@ -98,8 +98,21 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     draft.amend(remaining=tuple(_remaining(draft, stored, service_view(text))))
     if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:
         draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
+    if note := _canary_note(draft, old, stored):
+        draft.amend(notes=(note,))
     if placement is not None:
         draft.amend(notes=placement.notes, warnings=placement.warnings)
+
+
+def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
+    """Return what the deployment does about canaries, or "". A rollback's steps skip them."""
+    before, after = old.active_canary if old else None, new.active_canary
+    if after is None or draft.stack.exact_files:
+        return "its running canary ends" if before and draft.steps[-1].action != "keep" else ""
+    if before is not None and before.spec_version == after.spec_version:
+        return "its canary goes on"
+    start = "replaces the running canary" if before else "starts as a canary"
+    return f"the new version {start}, with the steps {after.steps}"
 
 
 def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:

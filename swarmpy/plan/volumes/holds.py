@@ -39,7 +39,8 @@ def plan(now: int, state: ClusterState) -> Plan:
         stopping |= {task.id: task for task in users if task.desired <= TaskState.RUNNING}
     for task in stopping.values():
         cause = f"task {task.name} mounts a held volume"
-        if (service := state.services.get(task.service_id)) is not None:
+        # The canary planner replaces its own tasks.
+        if (service := state.services.get(task.service_id)) is not None and not task.is_canary:
             siblings = (state.task_map_of(service.id) or {}).values()
             slot = build_slot(task.slot_key, [item for item in siblings if item.slot_key == task.slot_key])
             # The replacement comes first: if only a part of the plan is committed, the slot stays occupied.

@@ -44,8 +44,11 @@ def has_run(task: Task) -> bool:
 
 
 def is_unrecorded(task: Task) -> bool:
-    """Return whether the task ran with named volumes that are not on record yet."""
-    return bool(volume_mounts(task.template)) and not task.volumes_recorded and has_run(task)
+    """Return whether the task ran with named volumes that are not on record yet. A canary's slot never
+    becomes a user, because it does not last.
+    """
+    is_due = bool(volume_mounts(task.template)) and not task.volumes_recorded and has_run(task)
+    return is_due and not task.is_canary
 
 
 def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit: int) -> Plan:
