@@ -61,7 +61,7 @@ def test_commands_during_a_canary_fail_no_request(cluster: Cluster) -> None:
         assert tasks < {task["ID"] for task in cluster.wait_running("shop", 5)}
         assert (canary()["State"], canary()["Percent"]) == ("running", 50)
         cluster.swarmpy("service", "abort", "shop")
-        assert {task["Image"] for task in cluster.tasks("shop")} == {WEB_1}
+        assert {task["Image"].partition("@")[0] for task in cluster.tasks("shop")} == {WEB_1}
         cluster.swarmpy("service", "update", "--image", WEB_2, "shop")
         cluster.swarmpy("service", "promote", "shop", seconds=120)
     load.assert_no_failures(min_requests=200)

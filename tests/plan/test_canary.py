@@ -260,7 +260,7 @@ def test_steps_run_by_themselves(h):
 def test_the_requests_decide(window, state):
     h = Canaries()
     h.deploy(web(1, labels=ROUTE))
-    h.deploy(web(2, "10%:5s", labels=ROUTE))
+    assert not any("503" in text for text in h.change(web(2, "10%:5s", 1, labels=ROUTE)).warnings)
     h.window = window
     h.settle()
     assert h.web.canary.state == state
@@ -290,6 +290,7 @@ def test_pause_and_resume_of_steps(h):
     h.settle(20)
     assert h.web.canary.percent == 0
     h.control("resume")
+    assert h.actions()[-2:] == [("resume", 0), ("step", 10)]
     h.control("pause")
     h.settle(20)
     assert (h.web.canary.state, h.web.canary.percent) == ("paused", 10)

@@ -130,4 +130,4 @@ def _resume(now: int, service: Service) -> Service:
             f"the canary of service {service.name} is at its last step: 'swarmpy service promote "
             f"{service.name}' rolls it out"
         )
-    return replace(service, canary=_next_step(canary, status.REQUESTED))
+    return replace(service, canary=_next_step(status.noted(now, canary, "resume", status.REQUESTED), ""))

@@ -47,15 +47,19 @@ def superseded(now: int, old: Service) -> Canary | None:
     return old.canary if old.canary is not None and old.canary.state == "promoted" else None
 
 
+def runs_other_program(old: Service, new: Service) -> bool:
+    """Return whether the specs' tasks differ in more than their ports and placement."""
+    return bool(is_template_dirty(old, spec_parts(new.spec)[0], spec_parts(old.spec)[1]))
+
+
 def stage(now: int, state: ClusterState, old: Service, new: Service) -> Service:
     """Return `new`, or `old` with `new` as its canary. Raises ClusterError.
 
-    A change of ports or placement alone runs the same program, and a service without tasks has nothing to
-    compare with. Neither gets a canary.
+    A service without tasks gets no canary, because there is nothing to compare with.
     """
     if not status.wants_canary(new.view) or old.awaits_start or not (old.view.replicas and new.view.replicas):
         return new
-    if not is_template_dirty(old, spec_parts(new.spec)[0], spec_parts(old.spec)[1]):
+    if not runs_other_program(old, new):
         return new
     obstacles.check(state, None, new)
     just_replaced = new.canary.decisions[-1:] if new.canary and new.canary.state == "replaced" else ()

@@ -13,6 +13,8 @@ from swarmpy.model.specs import EndpointSpec, Port, ServiceSpec, SwarmSpec
 from swarmpy.plan import features
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import uses_ingress
+from swarmpy.plan.canary.staging import runs_other_program
+from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.routes.catalog import cluster_settings
 from swarmpy.state.snapshot import ClusterState
@@ -119,7 +121,8 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
         return
     spec = new.view
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
-    if old.spec_version != new.spec_version and at_once and spec.update.order != "start-first":
+    overlaps = spec.update.order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
+    if old.spec_version != new.spec_version and at_once and not overlaps:
         yield (
             "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
             "use --update-order start-first, or more replicas"
