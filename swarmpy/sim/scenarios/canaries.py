@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from swarmpy.model.commands import ControlUpdate, CreateService, UpdateService
 from swarmpy.model.labels import ROUTES_LABEL, canary
@@ -14,17 +15,13 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import CanaryDecision, Service
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
-from swarmpy.sim.fakes.environment import Simulation
-from swarmpy.sim.faults.base import REGISTRY
-from swarmpy.sim.faults.nemesis import Nemesis
-from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.snapshot import ClusterState
 
-SERVICE, HOST, ROUNDS = "web", "shop.test", 4
+SERVICE, HOST = "web", "shop.test"
 STEPS = "20%:6s,50%:6s"
 PROMOTION = [("start", 0), ("step", 20), ("step", 50), ("promote", 50)]
 """The decisions about a good version."""
-FAULTS = ("kill-leader", "blackout")
 GOOD, ERRORS, CRASH = "app", "app-500", "crash"
 REQUESTS_PER_TICK, TICK = 25, 0.25
 
@@ -35,17 +32,13 @@ def _spec(image: str) -> str:
     return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
 
 
-class CanaryScenario(OperatedScenario):
+class CanaryScenario(LeaderFaultScenario):
     """Rounds of one new version and one fault. Each decision must be made once, and be the right one."""
 
-    def __init__(
-        self, seed: int, *, managers: int, workers: int, faults: Sequence[str] | None = None,
-        sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
-        sim = Simulation(seed, sink=sink, max_time=(ROUNDS + 2) * 2 * SETTLE_TIMEOUT)
-        super().__init__(sim, sim.make_rng("canaries"), managers, workers)
-        self._faults = FAULTS if faults is None else faults
-        self._nemesis = Nemesis(sim, ())
+    NAME, ROUNDS = "canaries", 4
+
+    def __init__(self, seed: int, **options: Any) -> None:
+        super().__init__(seed, **options)
         self._decisions: dict[int, tuple[CanaryDecision, ...]] = {}
         """Those seen so far, by canary."""
         self._accepted = {f"{GOOD}:0"}
@@ -94,11 +87,7 @@ class CanaryScenario(OperatedScenario):
         await asyncio.sleep(self._rng.choice((0.02, 1.0, 4.0, 7.0, 14.0)) * self._rng.uniform(0.8, 1.2))
         if abort:
             await self._attempt(self._abort)
-        name = self._rng.choice(self._faults) if self._faults else ""
-        if name and (undo := REGISTRY[name].inject(self.sim, None, self._rng)):
-            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
-            await asyncio.sleep(self._rng.uniform(1.0, 15.0))
-            undo()
+        await self._strike()
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
@@ -132,7 +121,7 @@ class CanaryScenario(OperatedScenario):
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
         await self._wait_for(self._unsettled)
         load = asyncio.create_task(self._send_requests())
-        for version in range(1, ROUNDS + 1):
+        for version in range(1, self.ROUNDS + 1):
             image = f"{self._rng.choice((GOOD, GOOD, ERRORS, CRASH))}:{version}"
             await self._attempt(partial(self._deploy, image=image))
             await self._inject_fault(abort=self._rng.random() < 0.2)

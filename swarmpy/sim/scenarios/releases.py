@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
+from typing import Any
 
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.ids import random_id
@@ -15,16 +16,12 @@ from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.releases import history, rollback, steps
 from swarmpy.plan.releases.execution import MAX_STEPS
 from swarmpy.ports import ControlPlane
-from swarmpy.sim.fakes.environment import Simulation
-from swarmpy.sim.faults.base import REGISTRY
-from swarmpy.sim.faults.nemesis import Nemesis
-from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.snapshot import ClusterState
 
-STACK, ROUNDS = "shop", 5
+STACK = "shop"
 SERVICES = MAX_STEPS + 6
 """More than one Raft log entry takes. Only the first and the last have tasks."""
-FAULTS = ("kill-leader", "blackout")
 _LABELS = {stacks.NAMESPACE_LABEL: STACK}
 
 
@@ -41,17 +38,13 @@ def _stack(version: int, *, broken: bool) -> stacks.Stack:
     return stacks.Stack(STACK, services=tuple(services))
 
 
-class ReleaseScenario(OperatedScenario):
+class ReleaseScenario(LeaderFaultScenario):
     """Rounds of one release and one fault. After each, the whole stack must run one version."""
 
-    def __init__(
-        self, seed: int, *, managers: int, workers: int, faults: Sequence[str] | None = None,
-        sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
-        sim = Simulation(seed, sink=sink, max_time=(ROUNDS + 2) * 2 * SETTLE_TIMEOUT)
-        super().__init__(sim, sim.make_rng("releases"), managers, workers)
-        self._faults = FAULTS if faults is None else faults
-        self._nemesis = Nemesis(sim, ())
+    NAME, ROUNDS = "releases", 5
+
+    def __init__(self, seed: int, **options: Any) -> None:
+        super().__init__(seed, **options)
         self._acknowledged: set[str] = set()
 
     def _check(self) -> None:
@@ -86,11 +79,7 @@ class ReleaseScenario(OperatedScenario):
         await asyncio.sleep(
             self._rng.choice((0.005, 0.02, 0.05, 0.1, 2.0, 61.0)) * self._rng.uniform(0.5, 1.5)
         )
-        name = self._rng.choice(self._faults) if self._faults else ""
-        if name and (undo := REGISTRY[name].inject(self.sim, None, self._rng)):
-            self._nemesis.injected[name] = self._nemesis.injected.get(name, 0) + 1
-            await asyncio.sleep(self._rng.uniform(1.0, 15.0))
-            undo()
+        await self._strike()
 
     def _unsettled(self) -> Iterator[str]:
         yield from self._missing_nodes()
@@ -120,7 +109,7 @@ class ReleaseScenario(OperatedScenario):
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, version=0, broken=False))
         await self._wait_for(self._unsettled)
-        for version in range(1, ROUNDS + 1):
+        for version in range(1, self.ROUNDS + 1):
             deploy = partial(self._deploy, version=version, broken=self._rng.random() < 0.3)
             operation = self._roll_back if self._rng.random() < 0.4 else deploy
             await asyncio.gather(self._attempt(operation), self._inject_fault())
