@@ -40,6 +40,7 @@ from swarmpy.api.resources.nodes import NodesApi
 from swarmpy.api.resources.notifications import NotificationsApi
 from swarmpy.api.resources.progress import ProgressApi
 from swarmpy.api.resources.rebalance import RebalanceApi
+from swarmpy.api.resources.restores import RestoresApi
 from swarmpy.api.resources.routes import RoutesApi
 from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
 from swarmpy.api.resources.services import ServicesApi
@@ -233,6 +234,7 @@ class ApiServer:
             TrafficApi(context),
             VolumesApi(context),
             SnapshotsApi(context),
+            RestoresApi(context),
             ImagesApi(context),
             DisksApi(context),
             InfoApi(context),

@@ -148,9 +148,7 @@ class Client:
 
         Raises ApiError or DaemonUnreachableError.
         """
-        content = b"" if body is None else json.dumps(body).encode()
-        if content:
-            headers = {"Content-Type": "application/json", **(headers or {})}
+        headers, content = _with_json(headers, body)
         with self._request(method, path, query, headers, content) as response:
             data = response.read()
         if response.status >= 400:
@@ -205,10 +203,12 @@ class Client:
         *,
         method: str = "GET",
         headers: dict[str, str] | None = None,
+        body: Any = None,
         keep_timeout: bool = False,
     ) -> Iterator[bytes]:
         """Yield the chunks of a streaming response as they arrive. Only `keep_timeout` limits the wait."""
-        with self._request(method, path, query, headers, keep_timeout=keep_timeout) as response:
+        headers, content = _with_json(headers, body)
+        with self._request(method, path, query, headers, content, keep_timeout=keep_timeout) as response:
             if response.status >= 400:
                 raise ApiError(response.status, response.error_message(response.read()))
             yield from response.chunks()
@@ -262,6 +262,13 @@ class Client:
     def _lost(self, error: OSError, when: str = "") -> CommandError:
         reason = str(error) or type(error).__name__
         return CommandError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
+
+
+def _with_json(headers: dict[str, str] | None, body: Any) -> tuple[dict[str, str] | None, bytes]:
+    """Return the headers and the content of a request whose body is JSON, or None."""
+    if body is None:
+        return headers, b""
+    return {"Content-Type": "application/json", **(headers or {})}, json.dumps(body).encode()
 
 
 def _error_details(data: bytes) -> dict[str, Any]:

@@ -83,13 +83,14 @@ async def _save_images(
     for earlier in listing:
         if content in earlier.tags and earlier.id[:SHORT_ID_LENGTH] in listed:
             return earlier.id
-    async with aclosing(_archive(store, blobs)) as chunks:
+    async with aclosing(pack_blobs(store, blobs)) as chunks:
         return (
             await restic.backup_stream(repository, IMAGES_FILE, chunks, host=host, tags=(*tags, content))
         ).id
 
 
-async def _archive(store: BlobStore, blobs: Sequence[Blob]) -> AsyncGenerator[bytes, None]:
+async def pack_blobs(store: BlobStore, blobs: Sequence[Blob]) -> AsyncGenerator[bytes, None]:
+    """Yield a tar archive with the file sha256/HEX for each blob."""
     for blob in blobs:
         entry = tarfile.TarInfo(blob.digest.replace(":", "/"))
         entry.size = blob.size
@@ -131,18 +132,28 @@ async def load_images(
     if len(saved.restic_ids) < 2 or store.digests().issuperset(wanted):
         return
     async with aclosing(restic.dump(repository, saved.restic_ids[1], f"/{IMAGES_FILE}")) as chunks:
-        reader = _Reader(chunks, progress)
-        while any(header := await reader.read(tarfile.BLOCKSIZE)):
-            try:
-                entry = tarfile.TarInfo.frombuf(header, "ascii", "replace")
-            except tarfile.HeaderError:
-                raise _damaged() from None
-            blob = Blob(entry.name.replace("/", ":"), entry.size)
-            if wanted.get(blob.digest) != blob.size:
-                raise _damaged()
-            async with aclosing(verified(blob, reader.take(blob.size))) as content:
-                await store.write(blob, content)
-            await reader.read(-blob.size % tarfile.BLOCKSIZE)
+        await unpack_blobs(chunks, wanted, store, progress)
+
+
+async def unpack_blobs(
+    chunks: AsyncIterator[bytes],
+    wanted: dict[str, int],
+    store: BlobStore,
+    progress: Callable[[int], Awaitable[None]],
+) -> None:
+    """Store the blobs of an archive, each only if it is `wanted` and has its digest."""
+    reader = _Reader(chunks, progress)
+    while any(header := await reader.read(tarfile.BLOCKSIZE)):
+        try:
+            entry = tarfile.TarInfo.frombuf(header, "ascii", "replace")
+        except tarfile.HeaderError:
+            raise _damaged() from None
+        blob = Blob(entry.name.replace("/", ":"), entry.size)
+        if wanted.get(blob.digest) != blob.size:
+            raise _damaged()
+        async with aclosing(verified(blob, reader.take(blob.size))) as content:
+            await store.write(blob, content)
+        await reader.read(-blob.size % tarfile.BLOCKSIZE)
 
 
 def _damaged() -> FailedPrecondition:

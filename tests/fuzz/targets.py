@@ -81,7 +81,7 @@ from swarmpy.host.changes import InstallError, Write
 from swarmpy.model import acme, codec, compression, grants, messages, platforms, user_tokens
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.objects import Blob, Cluster
@@ -98,6 +98,7 @@ from swarmpy.ports.routes import ProxyError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.cluster_snapshot import unpack_blobs
 from swarmpy.web.logs import LogParser
 from tests.adapters.test_image_archive import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (
@@ -182,6 +183,30 @@ def image_archives(edits: list[tuple[int, bytes]]) -> None:
             blobs = ()
         stored = {f"sha256:{path.name}" for path in Path(directory).rglob("*") if path.is_file()}
         assert stored == {blob.digest for blob in blobs}
+
+
+_BLOB = Blob(f"sha256:{hashlib.sha256(b'layer').hexdigest()}", 5)
+_BLOB_ENTRY = tarfile.TarInfo(_BLOB.digest.replace(":", "/"))
+_BLOB_ENTRY.size = _BLOB.size
+
+
+@target(corrupted(_BLOB_ENTRY.tobuf(tarfile.GNU_FORMAT) + b"layer".ljust(3 * tarfile.BLOCKSIZE, b"\0")))
+def snapshot_images(data: bytes) -> None:
+    """Whatever is stored is a wanted blob, with its own content."""
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield data
+
+    with tempfile.TemporaryDirectory() as directory:
+        store = FileBlobStore(Path(directory, "store"))
+        with suppress(ClusterError):
+            asyncio.run(unpack_blobs(chunks(), {_BLOB.digest: _BLOB.size}, store, _ignore))
+        stored = {(path.name, path.read_bytes()) for path in Path(directory).rglob("*") if path.is_file()}
+        assert stored <= {(_BLOB.digest.removeprefix("sha256:"), b"layer")}
+
+
+async def _ignore(_size: int) -> None:
+    pass
 
 
 @target(corrupted(TAR_SPLIT))

@@ -98,6 +98,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
         "GET|POST ~/snapshots", "GET ~/snapshots/{id}", "GET|POST|DELETE ~/snapshot-settings",
+        "POST ~/restore/snapshot", "GET ~/restores", "POST|DELETE ~/volumes/{id}/restore",
         "POST ~/images/push",  # it takes any image from the manager's Engine
         "GET|POST ~/users", "GET|POST|DELETE ~/users/{id}", "POST ~/users/{id}/rotate", "GET|POST ~/listener",
         "GET ~/system/df", "POST ~/system/prune", "POST ~/system/builds",

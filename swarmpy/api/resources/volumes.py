@@ -34,7 +34,7 @@ _ARCHIVE_FRAME, _EVENT_FRAME = 1, 2
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 
 
-class _Output:
+class Output:
     """A streamed response of an archive, events or both. Its status is sent with the first of them."""
 
     def __init__(self, request: web.Request, content_type: str) -> None:
@@ -42,11 +42,13 @@ class _Output:
         self.response = web.StreamResponse(headers={"Content-Type": content_type})
 
     async def write(self, data: bytes, frame: int = _ARCHIVE_FRAME) -> None:
+        """Send a part of the archive."""
         await self.response.prepare(self._request)
         header = struct.pack(">BxxxI", frame, len(data)) if self._content_type == MULTIPLEXED else b""
         await self.response.write(header + data)
 
     async def emit(self, event: dict[str, Any]) -> None:
+        """Send an event, unless the response is a bare archive."""
         if self._content_type != TAR:
             await self.write(msgspec.json.encode(event) + b"\n", _EVENT_FRAME)
 
@@ -142,7 +144,7 @@ class VolumesApi:
 
     async def move(self, request: web.Request) -> web.StreamResponse:
         """Move a volume to the node ?to=, and stream the progress."""
-        output, overwrite = _Output(request, EVENTS), strict_flag(request, "overwrite")
+        output, overwrite = Output(request, EVENTS), strict_flag(request, "overwrite")
         if not request.query.get("to"):
             raise HttpError(400, "missing parameter to: specify the target node")
         async with output.reporting():
@@ -174,7 +176,7 @@ class VolumesApi:
 
     async def move_all(self, request: web.Request) -> web.StreamResponse:
         """Move the volumes of a node's replicated services to other nodes, and stream the progress."""
-        output = _Output(request, EVENTS)
+        output = Output(request, EVENTS)
         async with output.reporting():
             node = lookup.node(await self._context.control().read_state(), request.match_info["id"])
             await audit(request, "volume moves started", node=node.hostname)
@@ -183,9 +185,9 @@ class VolumesApi:
 
     async def export(self, request: web.Request) -> web.StreamResponse:
         """Stream a volume as a tar archive, multiplexed with progress if the client accepts that."""
-        output = _Output(request, MULTIPLEXED if MULTIPLEXED in request.headers.get("Accept", "") else TAR)
+        output = Output(request, MULTIPLEXED if MULTIPLEXED in request.headers.get("Accept", "") else TAR)
         name, stop = request.match_info["id"], strict_flag(request, "stop")
-        room = _byte_count(request, "free")
+        room = natural_number(request, "free")
         async with output.reporting():
             node = await self._locate(request)
             await audit(request, "volume export started", volume=name, node=node.hostname)
@@ -195,12 +197,9 @@ class VolumesApi:
     async def import_(self, request: web.Request) -> web.Response:
         """Create or replace a volume from the tar archive in the body, whose uncompressed size is ?size=."""
         name, stop = request.match_info["id"], strict_flag(request, "stop")
-        size = _byte_count(request, "size") or request.content_length or 0
+        size = natural_number(request, "size") or request.content_length or 0
         params = ImportParams(name=name, overwrite=strict_flag(request, "overwrite"), size=size)
-        if not _NAME.fullmatch(name):
-            raise HttpError(
-                400, f"invalid volume name {name!r}: use 2 to 255 characters of [a-zA-Z0-9][a-zA-Z0-9_.-]"
-            )
+        check_name(name)
         with plain_errors():
             node = await self._import_target(request)
             await audit(request, "volume import started", volume=name, node=node.hostname)
@@ -236,9 +235,18 @@ async def _discard(_event: dict[str, Any]) -> None:
     """Drop an event of an operation whose response is not streamed."""
 
 
-def _byte_count(request: web.Request, name: str) -> int | None:
+def check_name(name: str) -> None:
+    """Raise HttpError unless the Engine accepts `name` for a volume."""
+    if not _NAME.fullmatch(name):
+        raise HttpError(
+            400, f"invalid volume name {name!r}: use 2 to 255 characters of [a-zA-Z0-9][a-zA-Z0-9_.-]"
+        )
+
+
+def natural_number(request: web.Request, name: str, meaning: str = "a number of bytes") -> int | None:
+    """Return a query parameter as a number, or None if it is absent. Raises HttpError."""
     if (text := request.query.get(name)) is not None and not re.fullmatch(r"[0-9]{1,18}", text):
-        raise HttpError(400, f"invalid parameter {name}: specify a number of bytes")
+        raise HttpError(400, f"invalid parameter {name}: specify {meaning}")
     return None if text is None else int(text)
 
 

@@ -34,6 +34,7 @@ logger = logging.getLogger(__name__)
 
 MIN_INTERVAL = 0.25
 """Minimum seconds between plans, which bounds their cost while a restore waits for a node."""
+_UNCERTAIN = "; the volume there is either unchanged or wholly restored"
 
 
 class _Attempt:
@@ -55,7 +56,7 @@ class _Attempt:
             )
             self.status = replace(self.status, error_code=type(error).__name__)
             with suppress(ClusterError):  # cancelled, or left to the next leader
-                await self._enter("failed", error=error.message)
+                await self._enter("failed", error=error.message + (_UNCERTAIN if self.status.written else ""))
         else:
             logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.plan.problems import certificates, disks, nodes, receivers, services, snapshots, users
+from swarmpy.plan.problems import certificates, disks, nodes, receivers, restores, services, snapshots, users
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
 Source = Callable[[Facts], Iterable[Problem]]
@@ -20,6 +20,7 @@ PROBLEMS: tuple[Source, ...] = (
     certificates.route_problems,
     certificates.identity_problems,
     snapshots.snapshot_problems,
+    restores.restore_problems,
     users.user_problems,
     receivers.receiver_problems,
 )

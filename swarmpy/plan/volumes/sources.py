@@ -52,6 +52,13 @@ def entry_for(state: ClusterState, manifest: Manifest, volume: Volume) -> SavedV
     return max(related, key=rank, default=None)
 
 
+def caveat(entry: SavedVolume) -> str:
+    """Return what the owner of a restored volume must know about its consistency, or ""."""
+    if entry.method != "command":
+        return ""
+    return f"volume {entry.name} was copied while in use: rely only on what its snapshot command wrote"
+
+
 def restore_from(entry: SavedVolume, restore_id: str) -> VolumeRestore:
     """Return a restore of the entry that has no target yet."""
     return VolumeRestore(
@@ -78,7 +85,9 @@ def choose_entry(
         )
     named = [entry for entry in entries if source in ("", entry.node_id, entry.node_name)]
     moved = (entry for entry in entries if source == node_name(state, _holder_id(state, entry)))
-    chosen = current(named or list(moved))
+    by_age = sorted(current(named or list(moved)), key=lambda entry: entry.taken_at)
+    latest = {entry.node_name: entry for entry in by_age}.values()  # a new machine may have an old name
+    chosen = [entry for entry in latest if not _was_left(state, entry)] or list(latest)
     own = [entry for entry in chosen if _holder_id(state, entry) == target]
     lost = [entry for entry in chosen if not is_reachable(state.nodes.get(_holder_id(state, entry)))]
     for candidates in (chosen, [*lost, *own]):
@@ -89,6 +98,11 @@ def choose_entry(
         entry.node_name if names.count(entry.node_name) == 1 else entry.node_id for entry in entries
     )
     raise InvalidArgument(f"the snapshot has volume {name} from node {nodes}: choose one with --from NODE")
+
+
+def _was_left(state: ClusterState, entry: SavedVolume) -> bool:
+    holder = state.volume_on(entry.name, _holder_id(state, entry))
+    return holder is not None and bool(holder.left_by) and not holder.users
 
 
 def _holder_id(state: ClusterState, entry: SavedVolume) -> str:
@@ -117,7 +131,7 @@ def request(
     restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
     node_id, name = _holder_id(state, entry), new_name or entry.name
     holder, is_up = state.volume_on(entry.name, node_id), is_reachable(state.nodes.get(node_id))
-    if name != entry.name or holder is None or not holder.users:  # no task is waiting for it
+    if name != entry.name or holder is None or (is_up and not holder.users):  # it takes no copy's place
         node_id = target or (node_id if is_up else _any_node(state, name))
         restore = replace(restore, labels={} if name != entry.name else entry.labels)
         return _checked(state, RestoreVolumes(node_id=node_id, restores={name: restore}, target=node_id))
@@ -125,7 +139,7 @@ def request(
     for other in () if is_up else volumes_moving_with(state, name, node_id):
         companion = state.volume_on(other, node_id)
         if companion is not None and other != name and (found := entry_for(state, manifest, companion)):
-            restores[other] = restore_from(found, restore_id)
+            restores[other] = replace(restore_from(found, restore_id), overwrite=overwrite)
     return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))
 
 

@@ -15,6 +15,8 @@ from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.cluster.snapshot_restore import prepare
 from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problems.restores import restore_problems
 from swarmpy.plan.volumes import restore_planner, sources
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
 from swarmpy.state.changes import Put
@@ -291,6 +293,10 @@ def test_replica_whose_copy_fits_no_node_waits_until_the_user_gives_up(cluster):
     cluster.finish_restores()
     assert len(cluster.where()) == 1
     assert f"--cancel --from {second} data" in cluster.reasons()
+    [problem] = restore_problems(Facts(cluster.now, cluster.now, cluster.state, None, frozenset(), {}))
+    assert problem.detail.startswith(
+        f"no node can take volume data of node {second} (a: db.1 uses the volume"
+    )
     cluster.submit(c.CancelRestore(name="data", node=second))
     cluster.settle()
     assert len(cluster.where()) == 2
@@ -342,3 +348,14 @@ def test_worker_that_reconnects_within_the_grace_period_keeps_its_data(cluster):
         assert (volume.restore.target, volume.restore.overwrite) == (f"node-{home}", False)
         cluster.report_restore(volume, phase="failed", error_code="AlreadyExists")
     assert (cluster.where(), cluster.content, cluster.state.restoring_volumes()) == ([home], {}, [])
+
+
+def test_copy_from_before_a_recovery_is_not_taken_for_that_of_the_new_machine(cluster):
+    cluster.deploy(stateful(replicas=None))
+    cluster.snapshot()
+    cluster.recover("w1")
+    cluster.finish_restores()
+    newer = replace(cluster.manifest.volumes[0], node_id="node-new-w1", node_name="w1", taken_at=cluster.now)
+    manifest = replace(cluster.manifest, volumes=(*cluster.manifest.volumes, newer))
+    assert sources.choose_entry(cluster.state, manifest, "data", source="w1") == newer
+    assert sources.choose_entry(cluster.state, manifest, "data", source="node-w1").node_id == "node-w1"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.snapshots.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 from swarmpy.cli.commands.swarm.table import ADDRESS_FLAGS, AVAILABILITY
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, STRING
@@ -24,20 +25,28 @@ GROUP = CommandGroup(
         ),
         Command(
             "restore",
-            "Restore a cluster from a backup, with this node as its only manager",
+            "Restore a cluster from a backup or a snapshot, with this node as its only manager",
             "swarmpy.cli.commands.backup.handlers:restore",
-            args="FILE|-",
-            count=(1, 1),
+            args="[FILE|-]",
+            count=(0, 1),
             flags=(
                 *ADDRESS_FLAGS,
                 AVAILABILITY,
                 PASSPHRASE_FILE,
+                Flag(
+                    "from-snapshot",
+                    STRING,
+                    "Restore the state, images and volumes from this restic repository",
+                ),
+                *CREDENTIAL_FLAGS,
+                *SNAPSHOT_CHOICE,
                 Flag("dry-run", BOOL, "Verify the backup and list what it holds, without restoring it"),
                 Flag("force", BOOL, "Restore even if a manager from the backup is still running"),
                 Flag(
                     "grace-period",
                     DURATION,
-                    "Time that workers have to reconnect before their tasks are replaced (s|m|h)",
+                    "Time that workers have to reconnect before their tasks are replaced (s|m|h); with "
+                    "--from-snapshot, none unless given",
                     default="1h0m0s",
                 ),
             ),

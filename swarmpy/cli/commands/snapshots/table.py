@@ -13,6 +13,10 @@ CREDENTIAL_FLAGS = (
     Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
     Flag("ssh-key", STRING, "File with the private key for SFTP"),
 )
+SNAPSHOT_CHOICE = (
+    Flag("at", STRING, "Use the latest snapshot up to this time: a timestamp, or an age such as 36h"),
+    Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
+)
 _FOLLOW_FLAGS = (
     Flag("detach", BOOL, "Print the ID and exit, instead of waiting for the result", short="d"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
@@ -71,6 +75,24 @@ GROUP = CommandGroup(
                     BOOL,
                     "List each volume's last good snapshot, also of removed volumes and lost nodes",
                 ),
+            ),
+        ),
+        Command(
+            "restore",
+            "Restore a volume from a snapshot, also one whose node is lost",
+            "swarmpy.cli.commands.backup.snapshots:restore_volume",
+            args="[VOLUME]",
+            count=(0, 1),
+            completes="volume",
+            flags=(
+                *SNAPSHOT_CHOICE,
+                Flag("as", STRING, "Restore a second copy under this name"),
+                Flag("cancel", BOOL, "Cancel the volume's restore, instead of starting one"),
+                Flag("from", STRING, "Node that had the volume, if the name existed on several"),
+                Flag("list", BOOL, "List the restores that are running or waiting"),
+                Flag("node", STRING, "Target node (default: the volume's node, or one that suits its tasks)"),
+                Flag("overwrite", BOOL, "Replace data that the volume has, and restart its tasks"),
+                Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
         ),
         Command(

@@ -1,0 +1,173 @@
+"""Restores from snapshots with real restic: of one volume, and of a destroyed cluster in a new lab."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import lab as labs
+from swarmpy.lab.layout import CLIENT
+from tests import postgres
+from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.test_builds import write
+from tests.e2e.test_database import Database
+from tests.e2e.traffic import wait_for_response
+
+pytestmark = [pytest.mark.lab, pytest.mark.restic]
+
+PROJECT = {
+    "compose.yaml": f"""
+services:
+  web:
+    build: web
+    ports: ["8080:80"]
+    volumes: ["/uploads"]
+    deploy: {{mode: global, update_config: {{monitor: 1ms}}}}
+  db:
+    build: db
+    environment: {{POSTGRES_PASSWORD: secret}}
+    volumes: ["data:{postgres.DATA}"]
+    ports: ["5432:5432"]
+    deploy:
+      placement: {{constraints: [node.role==worker]}}
+      update_config: {{monitor: 1ms}}
+volumes:
+  data:
+""",
+    "web/Dockerfile": 'FROM sleeper\nCOPY index.html /www/\nCMD ["httpd", "-f", "-h", "/www"]\n',
+    "web/index.html": "built from source\n",
+    "db/Dockerfile": f"FROM {postgres.IMAGE}\nENV BUILT=1\n",
+}
+
+
+@pytest.fixture
+def repository(tmp_path):
+    """The location of a repository that all nodes see, and the flag for its password."""
+    (tmp_path / "password").write_text("correct horse battery\n")
+    return str(tmp_path / "repository"), "--password-file", str(tmp_path / "password")
+
+
+@contextmanager
+def new_lab(name, **options):
+    lab = labs.up(f"{name}-{os.getpid()}", print, managers=1, owned=True, **options)
+    try:
+        yield Cluster(lab)
+    finally:
+        labs.down(lab.name, print)
+
+
+def files_of(repository):
+    return {path: path.stat().st_mtime_ns for path in Path(repository[0]).rglob("*")}
+
+
+def test_snapshot_then_restore(cluster, repository):
+    def shell(script):
+        return cluster.swarmpy("exec", "notes", "sh", "-c", script).stdout
+
+    cluster.create("notes", "--mount", "source=notes,target=/data", "--stop-grace-period", "0s")
+    [task] = cluster.wait_running("notes", 1)
+    shell("echo saved >/data/file; chown -R 70:71 /data; chmod 700 /data")
+    cluster.swarmpy(
+        "snapshot",
+        "configure",
+        "--schedule",
+        "none",
+        "--repo",
+        *repository,
+        "--exclude",
+        "[!n]*",
+        seconds=120,
+    )
+    cluster.swarmpy("snapshot", "create", seconds=120)
+    shell("echo later >/data/file; touch /data/new")
+    refused = cluster.swarmpy("snapshot", "restore", "notes", check=False)
+    assert (refused.returncode, "use --overwrite" in refused.stderr) == (1, True)
+    assert shell("cat /data/file") == "later\n"
+    cluster.swarmpy("snapshot", "restore", "--overwrite", "notes", seconds=120)
+    assert shell("cat /data/*; ls /data; stat -c '%u %g %a' /data") == "saved\nfile\n70 71 700\n"
+
+    cluster.swarmpy("snapshot", "configure", "--disable")
+    cluster.reset()
+    cluster.swarmpy("volume", "rm", "--force", "--node", task["Node"], "notes")
+
+
+@pytest.mark.full
+@pytest.mark.postgres
+@pytest.mark.timeout(900)
+def test_application_is_served_again_from_the_repository_and_its_password(repository, tmp_path):
+    with new_lab("original", workers=2) as cluster:
+        db = Database(cluster, tmp_path)
+        cluster.swarmpy("swarm", "update", "--autolock")
+        deploy = ("stack", "deploy", "--build", "--detach=false", "-c", write(tmp_path / "source", PROJECT))
+        cluster.swarmpy(*deploy, "app", seconds=240)
+        for node in ("m1", "w1", "w2"):
+            [container] = cluster.container_ids("app_web", node)
+            cluster.engine("exec", container, "sh", "-c", f"echo {node} >/uploads/origin", node=node)
+        cluster.swarmpy("snapshot", "configure", "--schedule", "none", "--repo", *repository, seconds=120)
+        with db.start_client():
+            try:
+                db.check()
+                expected = db.acknowledged()
+                cluster.swarmpy("snapshot", "create", seconds=240)
+            finally:
+                (tmp_path / "stop").touch()
+    stored = files_of(repository)
+
+    with new_lab("recovery", workers=1, with_cluster=False) as cluster:
+        restore = ("restore", "--from-snapshot", *repository)
+        listed = cluster.swarmpy(*restore, "--dry-run", seconds=120).stdout
+        assert re.search(r"app_data of w[12] for app_db\.1: [\d.]+ ?MB, .* ago\)", listed), listed
+        assert cluster.swarmpy("node", "ls", check=False).returncode
+        printed = cluster.swarmpy(*restore, seconds=240).stdout
+        assert "Autolock is on" in printed
+        assert "waiting: no node can take volume app_data" in printed
+        assert (
+            "could not be restored from its snapshot yet"
+            in cluster.swarmpy("explain", "app_db", check=False).stdout
+        )
+        token = cluster.swarmpy("join-token", "-q", "worker").stdout.strip()
+        cluster.swarmpy("join", "--token", token, cluster.lab.node("m1").address, node="w1")
+        cluster.wait_running("app_db", 1, seconds=120)
+        check_rows(cluster, expected)
+        cluster.wait_running("app_web", 2, seconds=60)
+        for node in ("m1", "w1"):
+            [container] = cluster.container_ids("app_web", node)
+            assert (
+                cluster.engine("exec", container, "cat", "/uploads/origin", node=node).stdout == f"{node}\n"
+            )
+            address = f"{cluster.lab.node(node).address}:8080"
+            assert "built from source" in wait_for_response(cluster, CLIENT, address)
+        assert "suspended" in cluster.swarmpy("snapshot", "create", check=False).stderr
+        assert files_of(repository) == stored
+
+        cluster.kill("w1", "node")
+        wait_until(lambda: not cluster.tasks("app_db"), 60, "the database's node is down")
+        cluster.swarmpy("service", "update", "-d", "--constraint-rm", "node.role==worker", "app_db")
+        cluster.swarmpy("snapshot", "restore", "app_data", seconds=240)
+        cluster.start("w1", "node")
+        cluster.wait_running("app_web", 2, seconds=120)
+        check_rows(cluster, expected)
+        copies = cluster.swarmpy("volume", "ls", "--format", "{{.Name}} {{.Node}} {{.Status}}").stdout
+        assert {"app_data m1 in use", "app_data w1 left behind"} < set(copies.splitlines())
+
+    plain = ("restic", "--no-cache", "--repo", *repository)
+    subprocess.run(
+        [*plain, "restore", "--tag=volume=app_data", "--target", tmp_path / "out", "latest"], check=True
+    )
+    assert (tmp_path / "out/_data/PG_VERSION").exists()
+
+
+def check_rows(cluster, expected):
+    run = ("exec", "app_db")
+    wait_until(
+        lambda: not cluster.swarmpy(*run, "pg_isready", check=False).returncode, 90, "PostgreSQL recovers"
+    )
+    stored = cluster.swarmpy(*run, "psql", "-U", "postgres", "-Atc", "select n from rows").stdout
+    assert expected
+    assert expected - set(stored.split()) == set()
+    cluster.swarmpy(*run, "pg_amcheck", "-U", "postgres", "--all", "--install-missing", "--heapallindexed")
