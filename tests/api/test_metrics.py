@@ -18,7 +18,15 @@ from msgspec import structs
 from swarmpy.api.metrics.endpoint import MAX_CONNECTIONS, MetricsListener
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.model.objects import Certificate, JobRun, JobRuns
+from swarmpy.model.objects import (
+    Certificate,
+    JobRun,
+    JobRuns,
+    Repository,
+    Snapshot,
+    SnapshotSettings,
+    VolumeSnapshot,
+)
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.disks import DiskUsage, NodeUsage
 from swarmpy.ports import RaftMember, RaftRole, RaftStatus
@@ -57,6 +65,12 @@ async def leader_text(rig: Rig) -> str:
     spec["Labels"][ROUTES_LABEL] = host
     old = Certificate(id="old", host=host, issuer="internal", chain="chain", not_after=2 * 10**18)
     changes = [Put(structs.replace(service, spec=json.dumps(spec))), Put(old)]
+    settings = SnapshotSettings(repository=Repository(location="/backups", password="secret"))
+    volumes = (VolumeSnapshot(name="db", node_id="n", taken_at=10**18, error="its node is down"),)
+    changes += [
+        Put(structs.replace(rig.control.current.cluster, snapshots=settings)),
+        Put(Snapshot(id="s", state="partial", restic_id="r", errors=("down",), volumes=volumes)),
+    ]
     rig.control.current = rig.control.current.with_changes(changes)
     counters = become(rig, RaftRole.LEADER)
     counters.restarts[key] = 2
@@ -79,6 +93,13 @@ async def test_the_leader_reports_the_cluster(leader_text: str) -> None:
     assert values(leader_text, "swarmpy_service_task_restarts_total", service="web") == [2]
     assert values(leader_text, "swarmpy_route_certificate_failed", host="shop.example.test") == [1]
     assert values(leader_text, "swarmpy_route_certificate_expiry_timestamp_seconds") == [2e9]
+    assert values(leader_text, "swarmpy_volume_last_snapshot_timestamp_seconds", volume="db") == [1e9]
+    assert (
+        values(leader_text, "swarmpy_volume_snapshot_behind")
+        == values(leader_text, "swarmpy_snapshot_failed")
+        == [1]
+    )
+    assert values(leader_text, "swarmpy_snapshot_last_complete_timestamp_seconds") == [0]
     assert values(leader_text, "swarmpy_raft_reachable_voters") == [2]
     assert sum(values(leader_text, "swarmpy_node_running_tasks")) == 2
     buckets = values(leader_text, "swarmpy_raft_commit_duration_seconds_bucket")

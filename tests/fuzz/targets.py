@@ -78,7 +78,7 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
-from swarmpy.model import acme, codec, compression, grants, messages, platforms, user_tokens
+from swarmpy.model import acme, codec, compression, grants, messages, platforms, restic, user_tokens
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument
@@ -1020,6 +1020,30 @@ def cron_schedules(text: str) -> None:
     except ValueError:
         return
     assert schedule.Schedule(cron).next_after(10**18) > 10**18
+
+
+@target(
+    _joined("sftp:", "s3:", "//", "/", "user@", "host", ":", "22", "[::1]", "-o", " ", '"', ",", "https:")
+)
+def repository_locations(text: str) -> None:
+    with suppress(ValueError):
+        restic.check_location(text)
+        if server := restic.sftp_server(text):  # these become words of restic's ssh command
+            assert all(re.fullmatch(r"[\w:][\w.:@-]*", word) for word in (server.user, server.host))
+
+
+@target(_joined("last", "daily", "=", ",", "0", "7", " ", "²"))
+def retention_policies(text: str) -> None:
+    with suppress(ValueError):
+        policy = restic.parse_keep(text)
+        assert min(policy.values()) > 0
+        assert restic.parse_keep(restic.format_keep(policy)) == policy
+
+
+@target(_joined("export ", "NAME", "=", "'", '"', "\n", "\r", "#", " "))
+def credential_files(text: str) -> None:
+    with suppress(ValueError):
+        assert all("\n" not in value for value in restic.parse_environment(text).values())
 
 
 @target(st.one_of(st.sampled_from(["true", "false"]), st.text(max_size=8)))

@@ -237,12 +237,17 @@ class ResticCommands:
     async def _long_command(
         self, repository: Repository, command: list[str], progress: Callable[[str], None] = lambda _: None
     ) -> None:
-        """Run a command at low priority, and give up if its output stops."""
+        """Run a command at low priority. Give up if its reports differ only in the elapsed time."""
+        last, loop = b"", asyncio.get_running_loop()
         async with run(repository, self._cache, command, background=True) as restic:
             try:
-                while line := await asyncio.wait_for(read_line(restic.stdout), STALL_TIMEOUT):
-                    if found := _PACKS_READ.search(line):
-                        progress(f"{found[1].decode()}%")
+                async with asyncio.timeout(STALL_TIMEOUT) as stall:
+                    while line := await read_line(restic.stdout):
+                        if (report := line.rpartition(b"]")[2]) != last:
+                            last = report
+                            stall.reschedule(loop.time() + STALL_TIMEOUT)
+                        if found := _PACKS_READ.search(report):
+                            progress(f"{found[1].decode()}%")
             except TimeoutError:
                 raise _stall_error(restic) from None
             await restic.finish()

@@ -37,7 +37,7 @@ _NOISE = re.compile(
 )
 _CONFIG_RETRY, _MAX_CONFIG_RETRIES = re.compile(r"^\w+\(<config/.*? retrying after \S+: "), 2
 """Recent versions would try for 15 minutes to open a repository that is missing or refuses the keys."""
-_VANISHED = re.compile(r"no such file or directory|^Warning: (at least one|failed to read all)")
+_VANISHED, _INCOMPLETE = "no such file or directory", 3
 _MISSING = re.compile(
     r"repository does not exist|unable to open config file.*(no such file|does not exist)", re.IGNORECASE
 )
@@ -66,14 +66,16 @@ class Process:
         self._process, self._repository, self._ssh_log = process, repository, ssh_log
         self.stdin, self.stdout = process.stdin, process.stdout
         self._errors: list[str] = []
-        self._only_vanished = True
+        self._unreadable: set[str] = set()
+        """The files that a backup left out, unless restic said that they had vanished."""
         self._collector = asyncio.create_task(self._collect_errors())
 
     async def _collect_errors(self) -> None:
         assert self._process.stderr is not None
         while line := await read_line(self._process.stderr):
-            text = _error_text(line.decode(errors="replace").rstrip())
-            self._only_vanished &= not text or bool(_VANISHED.search(text))
+            text, item = _parse_error(line.decode(errors="replace").rstrip())
+            if item and _VANISHED not in text:
+                self._unreadable.add(item)
             text, retried = _CONFIG_RETRY.subn("unable to open config file: ", text)
             self._errors = [*self._errors[-_MAX_ERROR_LINES:], text]
             if retried and self._errors.count(text) == _MAX_CONFIG_RETRIES:
@@ -84,8 +86,14 @@ class Process:
         """Wait for the exit, and raise ResticError if it failed. With `live`, files may have vanished."""
         status = await self._process.wait()
         await asyncio.wait([self._collector])
-        if status and not (live and status == 3 and self._only_vanished):
+        if live and status == _INCOMPLETE and not await asyncio.to_thread(self._any_exists):
+            return
+        if status:
             raise self.error(f"restic ended with status {status}")
+
+    def _any_exists(self) -> bool:
+        """Older versions often give no reason for a file, and then its absolute path."""
+        return any(not item.startswith("/") or os.path.lexists(item) for item in self._unreadable)
 
     def error(self, default: str) -> ResticError:
         """Return the error that the output so far describes."""
@@ -141,19 +149,21 @@ async def read_line(reader: asyncio.StreamReader) -> bytes:
             return await reader.readline()
 
 
-def _error_text(line: str) -> str:
-    """Return the text of an error line. Some are JSON, in a form that depends on restic's version."""
+def _parse_error(line: str) -> tuple[str, str]:
+    """Return the text of an error line, and the file that a backup left out because of it, or "".
+
+    Some lines are JSON, in a form that depends on restic's version.
+    """
     try:
         report = json.loads(line)
-    except ValueError:
-        return line
-    if not isinstance(report, dict):
-        return line
-    error = report.get("error", report)
-    if not isinstance(error, dict):
-        return line
-    reason = os.strerror(code).lower() if isinstance(code := error.get("Err"), int) else error.get("message")
-    return ": ".join(str(part) for part in (report.get("item"), reason or "cannot be read") if part)
+        error, item = report.get("error", report), str(report.get("item", ""))
+        reason = (
+            os.strerror(error["Err"]).lower() if isinstance(error.get("Err"), int) else error.get("message")
+        )
+    except (ValueError, AttributeError):
+        return line, ""
+    text = ": ".join(filter(None, (item, str(reason or "cannot be read"))))
+    return text, item if report.get("during") != "scan" else ""
 
 
 def _memory_file(files: ExitStack, content: str) -> str:

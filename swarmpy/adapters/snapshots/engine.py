@@ -51,6 +51,16 @@ async def _start(*command: str | Path) -> Process:
         raise VolumeError(f"cannot start a process: {error}") from error
 
 
+async def _finish(process: Process) -> tuple[bytes, bytes]:
+    """Close the process's input, wait for its exit, and return the rest of its output and its errors."""
+    assert process.stdin is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    process.stdin.close()
+    output, errors, _ = await asyncio.gather(process.stdout.read(), process.stderr.read(), process.wait())
+    return output, errors
+
+
 @asynccontextmanager
 async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator[Process]:
     """Run mirror.py, at low priority unless containers will be waiting for it."""
@@ -62,12 +72,12 @@ async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 process.kill()
-            await process.communicate(b"")
+            await _finish(process)
 
 
 async def _result(process: Process) -> str:
     """Wait for mirror.py, and return the rest of its output."""
-    output, errors = await process.communicate(b"")
+    output, errors = await _finish(process)
     if process.returncode == mirror.CHANGED:
         raise DisturbedError("a process outside its containers is writing to it")
     if process.returncode:
@@ -141,7 +151,7 @@ class _Freeze:
     async def close(self) -> None:
         """End the freeze, also if the freezer was killed."""
         if self._freezer is not None:
-            await self._freezer.communicate(b"\n" if self._freezer.returncode is None else None)
+            await _finish(self._freezer)
             if self._freezer.returncode in (0, freezer.TIMED_OUT, freezer.NOT_PAUSED):
                 self._owner.record.unlink(missing_ok=True)
         await self._owner.thaw_abandoned()

@@ -20,9 +20,11 @@ def removable(
 
     `stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. A
     volume that no manifest lists keeps its newest restic snapshot, in case somebody removed the manifests.
+    The newest manifest always stays, and so does the newest complete one.
     """
     manifests = [item for item in stored if MANIFEST in item.tags]
-    gone = [item for item in manifests[:-1] if item.id in expired]
+    newest = manifests[-1:] + [item for item in manifests if "complete" in item.tags][-1:]
+    gone = [item for item in manifests if item.id in expired and item not in newest]
     kept = {key for item in manifests if item not in gone for key in item.values("uses")}
     kept |= {key[:SHORT_ID_LENGTH] for key in in_use}
     unlisted = [item for item in stored if item.id[:SHORT_ID_LENGTH] not in kept]

@@ -1,0 +1,140 @@
+"""The local copy for snapshots: after the last pass it equals the source, whatever happened before."""
+
+import errno
+import mmap
+import os
+import random
+import shutil
+import stat
+import time
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.adapters.snapshots import mirror
+
+
+@pytest.fixture
+def source(tmp_path, monkeypatch):
+    monkeypatch.setattr(mirror, "SETTLE_TIME", 0.02)
+    (tmp_path / "_data").mkdir()
+    return tmp_path / "_data"
+
+
+def copy(source, *, final=False):
+    one = mirror.Mirror(source, target := source.parent / "copy" / "_data", final=final)
+    one.run()
+    one.save()
+    return target
+
+
+def settle():
+    """Wait until the files' timestamps are older than `SETTLE_TIME`."""
+    time.sleep(2 * mirror.SETTLE_TIME)
+
+
+def describe(root):
+    found, names = {}, {}
+    for path in sorted([root, *root.rglob("*")]):
+        info, name = path.lstat(), str(path.relative_to(root))
+        regular = stat.S_ISREG(info.st_mode)
+        content = path.read_bytes() if regular else path.readlink() if path.is_symlink() else None
+        attributes = {key: os.getxattr(path, key) for key in os.listxattr(path)} if regular else None
+        first_name = names.setdefault(info.st_ino, name) if regular else None
+        found[name] = info.st_mode, info.st_uid, info.st_mtime_ns, content, attributes, first_name
+    return found
+
+
+def change(root, rng):
+    def pick():
+        return root.joinpath(*rng.choices("abc", k=rng.randint(1, 2)))
+
+    def overwrite():
+        if stat.S_ISREG(path.lstat().st_mode):
+            with path.open("r+b") as file:
+                file.seek(rng.randrange(3 * mirror.BLOCK_BYTES))
+                file.write(rng.randbytes(9))
+
+    def create():
+        with path.open("xb") as file:
+            file.write(rng.randbytes(rng.randrange(2 * mirror.BLOCK_BYTES)))
+
+    path = pick()
+    actions = (
+        create, create, overwrite, overwrite, path.mkdir, path.unlink, lambda: shutil.rmtree(path),
+        lambda: path.rename(pick()), lambda: pick().hardlink_to(path) if path.is_file() else None,
+        lambda: path.symlink_to("../../nowhere"), lambda: path.chmod(rng.choice((0o700, 0o2755))),
+        lambda: os.truncate(path, rng.randrange(4 * mirror.BLOCK_BYTES)), lambda: os.mknod(path, stat.S_IFSOCK),
+        lambda: os.setxattr(path, "user.a", rng.randbytes(2)), lambda: os.removexattr(path, "user.a"),
+    )  # fmt: skip
+    with suppress(OSError):
+        rng.choice(actions)()
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_copy_equals_the_source_after_any_changes(source, seed):
+    rng = random.Random(seed)
+    for _ in range(8):
+        for final in (False, True):
+            for _ in range(rng.randrange(20)):
+                change(source, rng)
+            if not final and rng.random() < 0.6:
+                settle()
+            target = copy(source, final=final)
+        assert describe(target) == describe(source)
+
+
+def test_a_write_to_a_dirty_mapped_page_is_noticed(source):
+    (path := source / "file").write_bytes(bytes(4096))
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[0] = 1  # from now on the page is writable, and further writes would set no time
+        settle()
+        copy(source)
+        memory[1] = 2
+        assert (copy(source, final=True) / "file").read_bytes()[:2] == b"\1\2"
+        settle()
+        before = mirror.fingerprint(source, mirror.SETTLE_TIME)
+        memory[2] = 3
+        assert mirror.fingerprint(source, 0) != before
+
+
+def test_a_write_within_one_timestamp_is_noticed(source, monkeypatch):
+    monkeypatch.setattr(mirror, "SETTLE_TIME", 3600)
+    monkeypatch.setattr(mirror, "_signature", lambda info: (info.st_ino, info.st_size, 0, 0))
+    (source / "file").write_text("old")
+    copy(source)
+    assert mirror.fingerprint(source, mirror.SETTLE_TIME) == ""
+    (source / "file").write_text("new")
+    assert (copy(source, final=True) / "file").read_text() == "new"
+
+
+def test_holes_stay_holes_and_an_unchanged_copy_is_not_touched(source):
+    with (source / "file").open("wb") as file:
+        file.seek(1 << 36)
+        file.write(b"end")
+    before = (copy(source) / "file").stat()
+    assert before.st_blocks * 512 < 1 << 20
+    settle()
+    assert (copy(source, final=True) / "file").stat().st_ctime_ns == before.st_ctime_ns
+
+
+def test_a_link_in_place_of_a_directory_is_not_followed(source, tmp_path):
+    (outside := tmp_path / "outside").mkdir()
+    (outside / "kept").touch()
+    (source / "entry").symlink_to(outside)
+    copy(source)
+    (source / "entry").unlink()
+    (source / "entry").mkdir()
+    (source / "entry" / "file").touch()
+    assert describe(copy(source, final=True)) == describe(source)
+    assert [path.name for path in outside.iterdir()] == ["kept"]
+
+
+def test_the_copy_stops_before_the_disk_is_full(source, monkeypatch):
+    monkeypatch.setattr(mirror, "MIN_RESERVE", 1 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=1 << 30, free=2 << 20))
+    (source / "file").write_bytes(b"x" * (4 << 20))
+    with pytest.raises(OSError, match="free disk space") as error:
+        copy(source)
+    assert error.value.errno == errno.ENOSPC

@@ -1,0 +1,185 @@
+"""Taking snapshots in the lab: consistency, failures of the repository, and a daemon killed in a freeze."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.lab import nodes
+from tests import restic_servers as servers
+from tests.e2e.cluster import wait_until
+
+pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full]
+ON_W1 = ("--constraint", "node.hostname==w1")
+COUNTER = "n=0; while :; do n=$((n+1)); for v in a b; do echo $n >/$v/new; mv /$v/new /$v/n; done; done"
+"""At any instant, /a/n is equal to /b/n or one ahead."""
+PROBE = ("--health-cmd", "true", "--health-interval", "200ms", "--health-retries", "1")
+
+
+@pytest.fixture
+def configure(cluster, tmp_path):
+    def run(repository, *flags, check=True):
+        env = "".join(f"export {name}='{value}'\n" for name, value in repository.env.items())
+        files = {
+            "password-file": repository.password + "\n", "env-file": env, "ssh-key": repository.ssh_key,
+            "known-hosts": repository.known_hosts,
+        }  # fmt: skip
+        for flag, text in files.items():
+            (tmp_path / flag).write_text(text)
+        given = [f"--{flag}={tmp_path / flag}" for flag, text in files.items() if text]
+        arguments = ("--repo", repository.location, "--schedule", "none", *given, *flags)
+        return cluster.swarmpy("snapshot", "configure", *arguments, check=check, seconds=200)
+
+    yield run
+    cluster.swarmpy("snapshot", "configure", "--disable", seconds=200)
+
+
+def snapshot(cluster, *args, check=True):
+    return cluster.swarmpy("snapshot", *args, check=check, seconds=200)
+
+
+def restic(directory, *args):
+    """Run plain restic."""
+    env = {"RESTIC_PASSWORD": servers.PASSWORD, "RESTIC_REPOSITORY": str(directory / "repository")}
+    return subprocess.check_output(["/usr/bin/restic", "--no-cache", *args], env=env, text=True)
+
+
+def start_counter(cluster, prefix):
+    mounts = [f"--mount=src={prefix}-{name},dst=/{name}" for name in "ab"]
+    cluster.create(
+        "counter",
+        *mounts,
+        *ON_W1,
+        *PROBE,
+        "--limit-cpu=0.1",
+        "--stop-signal=KILL",
+        command=("sh", "-c", COUNTER),
+    )
+    return cluster.wait_running("counter", 1)
+
+
+def last_snapshots(cluster):
+    rows = cluster.swarmpy("volume", "ls", "--format", "{{.Name}} {{.Snapshot}}").stdout.splitlines()
+    return dict(row.split(" ", 1) for row in rows)
+
+
+@pytest.mark.destructive
+def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
+    (task,) = start_counter(cluster, "pair")
+    cluster.create(
+        "dumper", "--mount=src=dump,dst=/dump", "--mount=src=cache,dst=/cache,volume-label=io.swarmpy.snapshot=false",
+        "--snapshot-command", "test ! -e /dump/broken && echo dumped >/dump/file", *ON_W1,
+    )  # fmt: skip
+    cluster.wait_running("dumper", 1)
+    configure(repository := servers.path_repository(tmp_path), "--keep", "last=1")
+    restic(tmp_path, "backup", "--host", "other", str(tmp_path / "password-file"))
+
+    created = snapshot(cluster, "create").stdout
+    assert "is complete" in created, created
+    a, b = (
+        int(restic(tmp_path, "dump", "--tag", f"volume=pair-{name}", "latest", "/_data/n")) for name in "ab"
+    )
+    assert a - b in (0, 1)
+    assert restic(tmp_path, "dump", "--tag", "volume=dump", "latest", "/_data/file") == "dumped\n"
+    assert last_snapshots(cluster)["cache"] == "excluded"
+
+    cluster.exec_on("w1", "touch", "/var/lib/docker/volumes/dump/_data/broken")
+    snapshot(cluster, "create", check=False)
+    partial = snapshot(cluster, "create", check=False)
+    assert (partial.returncode, "exited with status 1" in partial.stderr) == (1, True), partial.stderr
+    assert "failed" in last_snapshots(cluster)["dump"]
+    assert "failed" not in last_snapshots(cluster)["pair-a"]
+    stored = json.loads(restic(tmp_path, "snapshots", "--json"))
+    volumes = [tag for item in stored for tag in item.get("tags", ()) if tag.startswith("volume=")]
+    assert (volumes.count("volume=dump"), volumes.count("volume=pair-a")) == (1, 2), (
+        "the last complete one too"
+    )
+    assert "other" in {item["hostname"] for item in stored}
+    assert "without errors" in snapshot(cluster, "verify").stdout
+
+    (tmp_path / "repository").rename(tmp_path / "unmounted")
+    assert "mounted" in snapshot(cluster, "create", check=False).stderr
+    assert configure(repository, check=False).returncode == 1
+    assert not (tmp_path / "repository").exists()
+    assert "failed" in last_snapshots(cluster)["pair-a"]
+    assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]], "no health check failed"
+
+
+def test_a_path_that_is_a_separate_copy_on_one_node_is_refused(cluster, configure, tmp_path):
+    configure(repository := servers.path_repository(tmp_path))
+    subprocess.run(["cp", "-a", repository.location, tmp_path / "copy"], check=True)
+    cluster.exec_on("w1", "mount", "--bind", str(tmp_path / "copy"), repository.location)
+    try:
+        refused = snapshot(cluster, "configure", "--test", check=False)
+    finally:
+        cluster.exec_on("w1", "umount", repository.location)
+    assert refused.returncode == 1
+    assert "w1: what the node stored is not in the repository" in refused.stderr
+    assert "w2:" not in refused.stderr
+
+
+@pytest.mark.parametrize(
+    "server",
+    [
+        pytest.param(servers.sftp_server, marks=pytest.mark.ssh),
+        pytest.param(servers.s3_server, marks=pytest.mark.s3),
+    ],
+)
+def test_nodes_reach_a_server_and_keep_no_credentials(cluster, configure, server, tmp_path):
+    start_counter(cluster, server.__name__)
+    host = cluster.lab.node("m1")
+    network = f"/proc/{nodes.find_program(cluster.lab, host, 'daemon').pid}/ns/net"
+    with ExitStack() as stack:
+        repository = run_in_netns(network, stack.enter_context, server(tmp_path, host.address))
+        configure(repository)
+        snapshot(cluster, "create")
+        replies = snapshot(cluster, "ls", "--format", "json").stdout + snapshot(cluster, "configure").stdout
+    secrets = [*repository.secrets, *repository.ssh_key.splitlines()[2:3]]
+    assert not any(secret in replies for secret in secrets)
+    for node in cluster.lab.members:
+        places = nodes.log_path(cluster.lab, node, "daemon"), cluster.lab.node_dir(node) / "swarmpy"
+        found = subprocess.run(
+            ["grep", "-rlF", "\n".join(secrets), *places], capture_output=True, check=False
+        )
+        assert not found.stdout
+
+
+@pytest.mark.destructive
+@pytest.mark.parametrize("with_freezer", [False, True])
+def test_a_freeze_ends_when_the_daemon_is_killed(
+    cluster, configure, patience_with_nodes, tmp_path, with_freezer
+):
+    def paused():
+        return cluster.engine("ps", "-q", "--filter", "status=paused", node="w1").stdout
+
+    def find_freezer():
+        for child in Path(f"/proc/{daemon}/task/{daemon}/children").read_text().split():
+            with suppress(OSError):
+                if "freezer.py" in Path(f"/proc/{child}/cmdline").read_text():
+                    return int(child)
+        return None
+
+    (task,) = start_counter(cluster, "killed")
+    daemon = nodes.find_program(cluster.lab, cluster.lab.node("w1"), "daemon").pid
+    configure(servers.path_repository(tmp_path), "--freeze-timeout", "5m")
+    snapshot(cluster, "configure", "--schedule", "* * * * *")  # in case this misses the first freeze
+    snapshot(cluster, "create", "--detach")
+    while not (freezer := find_freezer()):
+        time.sleep(0.002)
+    os.kill(daemon, signal.SIGSTOP)
+    wait_until(paused, 60, "the task is frozen")
+    if with_freezer:
+        os.kill(freezer, signal.SIGKILL)
+    cluster.kill("w1", "daemon")
+    if with_freezer:
+        assert paused()
+        cluster.start("w1", "daemon")
+    wait_until(lambda: not paused(), 60, "the task is thawed")
+    wait_until(lambda: "partial" in snapshot(cluster, "ls").stdout, 120, "the snapshot is partial")
+    assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]]

@@ -1,0 +1,267 @@
+"""Snapshots on whole nodes in virtual time: the schedule, retention, and a failure at each step."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+from contextlib import asynccontextmanager
+from itertools import count
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.snapshots import capture
+from swarmpy.model.commands import ConfigureSnapshots, CreateService, RemoveService, StartSnapshot
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import Manifest, ResticSnapshot
+from swarmpy.plan.snapshots import schedule, status
+from swarmpy.ports.live_volumes import Writer
+from swarmpy.ports.restic import ResticError, Saved
+from swarmpy.sim.fakes.dependencies import SimDependencies
+from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
+from swarmpy.sim.workloads.clients import service_spec
+from tests.node.test_volumes import NAMES, Database
+
+
+class Node:
+    """One node's `LiveVolumes`. Its volumes are always being written to."""
+
+    def __init__(self, test, machine):
+        self.test, self.machine, self.frozen = test, machine, False
+
+    async def writers(self, names):
+        return [
+            Writer(item.id, item.name, "", frozenset(mounted_volumes(item)), "", self.frozen)
+            for item in self.machine.dockerd.containers.values()
+            if item.state == "running" and set(mounted_volumes(item)) & set(names)
+        ]
+
+    async def fingerprint(self, _volume, _quiet):
+        return ""
+
+    async def has_copy(self, _volume):
+        return True
+
+    def directory(self, volume, *, copy):
+        return volume.name
+
+    async def update_copy(self, _volume):
+        await asyncio.sleep(1 if self.machine.name == "w1" else 2)
+
+    async def remove_copy(self, _volume):
+        pass
+
+    @asynccontextmanager
+    async def freeze(self, _volumes, _writers, _limit):
+        try:
+            yield self
+        finally:
+            self.frozen = False
+
+    async def begin(self):
+        self.frozen = True
+        self.test.freezes.append({name for name, node in self.test.live.items() if node.frozen})
+
+    async def copy(self):
+        pass
+
+    async def end(self):
+        return 0.1
+
+
+class Cluster(Database):
+    """The database, with a repository in memory."""
+
+    def __init__(self, monkeypatch):
+        self.stored, self.files, self.live, self.freezes = {}, {}, {}, []
+        self.reachable, self._numbers = True, count()
+        find = SimVolumes.find
+
+        async def with_mountpoints(volumes, name=""):
+            return [replace(one, mountpoint=f"/{one.name}/_data") for one in await find(volumes, name)]
+
+        def live_volumes(deps):
+            self.live[deps._machine.name] = Node(self, deps._machine)
+            return self.live[deps._machine.name]
+
+        monkeypatch.setattr(SimVolumes, "find", with_mountpoints)
+        monkeypatch.setattr(capture, "save_cluster", self.save_cluster)
+        for name, get in (("restic", lambda _: self), ("live_volumes", live_volumes)):
+            monkeypatch.setattr(SimDependencies, name, property(get, lambda *_: None), raising=False)
+        super().__init__(size=10)
+
+    async def _store(self, host, tags, time=0):
+        await self._request()
+        key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
+        self.stored[key] = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags))
+        return Saved(key, 10, 1)
+
+    async def _request(self):
+        await asyncio.sleep(1)
+        if not self.reachable:
+            raise ResticError("connection refused")
+
+    async def save_cluster(self, *_, host, tags, **__):
+        return ((await self._store(host, tags)).id,), ()
+
+    async def backup(self, *_, host, tags, **__):
+        return await self._store(host, tags)
+
+    async def backup_stream(self, _repository, _name, chunks, *, host, tags, time=0):
+        saved = await self._store(host, tags, time)
+        self.files[saved.id] = b"".join([chunk async for chunk in chunks])
+        return saved
+
+    async def snapshots(self, _repository, _host):
+        await self._request()
+        return list(self.stored.values())
+
+    async def dump(self, _repository, key, _path):
+        yield self.files[key]
+
+    async def expired(self, _repository, policy, *, host, tag):
+        return [key for key, item in self.stored.items() if tag in item.tags][: -policy["last"]]
+
+    async def forget(self, _repository, keys):
+        for key in keys:
+            await self._request()
+            del self.stored[key]
+            self.check_manifests()
+
+    async def prune(self, _repository):
+        await self._request()
+
+    def check_manifests(self):
+        """Assert that the repository has all that its manifests list, and return them."""
+        found = [
+            msgspec.json.decode(self.files[key], type=Manifest) for key in self.stored if key in self.files
+        ]
+        assert all(key in self.stored for manifest in found for key in manifest.restic_ids)
+        return found
+
+    async def submit(self, command):
+        return await self.on(self.server, lambda: self.control(self.server).submit(command))
+
+    async def state(self):
+        return await self.on(self.server, self.control(self.server).read_state)
+
+    def now(self):
+        return self.box(self.server).clock.now()
+
+    async def configure(self, **options):
+        repository = Repository(location="/backups", password="secret")
+        settings = SnapshotSettings(repository=repository, keep={"last": 1}, since=self.now(), **options)
+        await self.submit(ConfigureSnapshots(settings=settings))
+
+    async def start_snapshot(self):
+        snapshot = Snapshot(id=f"s{next(self._numbers)}", requested_at=self.now())
+        return (await self.submit(StartSnapshot(snapshot=snapshot))).id
+
+    async def snapshot(self):
+        key = await self.start_snapshot()
+        await asyncio.sleep(30)
+        return (await self.state()).snapshots[key]
+
+    async def health(self):
+        return {item.health for item in status.protections(self.now(), await self.state()).values()}
+
+
+@pytest.fixture
+def db(monkeypatch):
+    return Cluster(monkeypatch)
+
+
+@pytest.mark.parametrize(
+    "step", ["frozen", *(pytest.param(step, marks=pytest.mark.full) for step in ("ready", "freeze", "thaw"))]
+)
+def test_a_new_leader_finishes_the_snapshot(db, step):
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        key = await db.start_snapshot()
+        await db.wait_for_message(step)
+        db.box(db.leader).kill()
+        await asyncio.sleep(60)
+        run = (await db.state()).snapshots[key]
+        assert (run.state, run.attempts, run.stored) == ("complete", 2, 2)
+        (manifest,) = db.check_manifests()
+        assert len(db.stored) == 1 + len(manifest.restic_ids), "the first attempt's parts are removed"
+        assert not any(node.frozen for node in db.live.values())
+        assert db.starts == [db.source]
+
+    db.run(scenario)
+
+
+@pytest.mark.slow
+def test_the_last_snapshot_outlives_failures_its_node_and_its_service(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        assert await db.health() == {"pending"}
+        await db.snapshot()
+        (first,), freezes = db.check_manifests(), len(db.freezes)
+        assert await db.health() == {"ok"}
+        db.reachable = False
+        assert ((await db.snapshot()).state, await db.health()) == ("failed", {"failed"})
+        assert len(db.freezes) == freezes, "nothing is frozen for a repository that does not answer"
+        db.reachable = True
+        db.box(db.source).kill()
+        await asyncio.sleep(20)
+        assert ((await db.snapshot()).state, await db.health()) == ("partial", {"failed"})
+        await db.submit(RemoveService(service=derive_id("db")))
+        db.box(db.source).start()
+        await asyncio.sleep(20)
+        db.box(db.source).dockerd.containers.clear()
+        db.box(db.source).volumes.content.clear()
+        assert ((await db.snapshot()).state, await db.health()) == ("complete", {"retired"})
+        (last,) = db.check_manifests()
+        assert (last.volumes, {one.name for one in last.volumes}) == (first.volumes, set(NAMES))
+
+    db.run(scenario)
+
+
+def test_a_service_is_frozen_on_all_its_nodes_at_once_and_a_moved_volume_is_stored_once(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        await db.snapshot()
+        await db.move()
+        spec = json.loads(
+            service_spec("pair", replicas=2, image="web:1", mark="1", constraints=("node.role==worker",))
+        )
+        spec["Mode"] = {"Global": {}}
+        spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [{"Source": "shard", "Target": "/shard"}]
+        db.latest["shard"] = b""
+        await db.submit(CreateService(id=derive_id("pair"), spec=json.dumps(spec)))
+        await asyncio.sleep(10)
+        assert (await db.snapshot()).state == "complete"
+        assert {"w1", "w2"} in db.freezes
+        (manifest,) = db.check_manifests()
+        expected = {("shard", "w1"), ("shard", "w2"), *((name, db.target) for name in NAMES)}
+        assert {(one.name, one.node_name) for one in manifest.volumes} == expected
+
+    db.run(scenario)
+
+
+@pytest.mark.slow
+def test_the_schedule_runs_once_a_period_across_leaders(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure(schedule="* * * * *")
+        await asyncio.sleep(70)
+        db.box(db.leader).kill()
+        await asyncio.sleep(130)
+        minutes = [run.requested_at // (60 * 10**9) for run in schedule.history(await db.state())]
+        assert len(minutes) >= 3
+        assert minutes == list(range(minutes[0], minutes[0] + len(minutes)))
+        key = await db.start_snapshot()
+        await db.wait_for_message("frozen")
+        await db.submit(ConfigureSnapshots(settings=None))
+        await asyncio.sleep(70)
+        assert not len((await db.state()).snapshots)
+        assert key not in {manifest.id for manifest in db.check_manifests()}
+
+    db.run(scenario)

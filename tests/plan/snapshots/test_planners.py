@@ -1,0 +1,125 @@
+"""What a snapshot holds, when it is due or overdue, and what retention removes."""
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.errors import HttpError
+from swarmpy.api.snapshots.settings import Update, updated
+from swarmpy.model.commands import RecordSnapshot
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.objects import Cluster, Repository, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
+from swarmpy.plan.admission import snapshots as admission
+from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problems.snapshots import snapshot_problems
+from swarmpy.plan.snapshots import retention, schedule, selection, status
+from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import ClusterState
+
+HOUR = 3600 * SECOND
+NOON = 500_004 * HOUR
+KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "hunter2"}
+SETTINGS = SnapshotSettings(
+    repository=Repository(location="s3:host/bucket", password="secret", env=KEYS),
+    schedule="@hourly",
+    since=NOON - 1,
+)
+GOOD = Snapshot(
+    id="good", state="complete", scheduled=True, requested_at=NOON, started_at=NOON, restic_id="r",
+    volumes=(VolumeSnapshot(name="db", node_id="n", taken_at=NOON),),
+)  # fmt: skip
+
+
+def state_with(*runs, settings=SETTINGS):
+    state = ClusterState()
+    for item in (Cluster(id="c", snapshots=settings), *runs):
+        state = state.with_changes([Put(item)], state.version + 1, state.at + 1)
+    return state
+
+
+def summary(now, state):
+    problems = snapshot_problems(Facts(now, now, state, None, frozenset(), {}))
+    return status.protections(now, state)["db", "n"].health, [one.label for one in problems]
+
+
+def test_a_snapshot_is_due_once_and_overdue_after_another_period():
+    assert schedule.due_at(NOON, state_with()) == NOON
+    assert schedule.due_at(NOON + 9 * HOUR, state := state_with(GOOD)) == NOON + HOUR
+    assert summary(NOON + 2 * HOUR, state) == ("ok", [])
+    assert summary(NOON + 2 * HOUR + 1, state) == ("overdue", ["Snapshot overdue"])
+    assert schedule.due_at(NOON - 99 * HOUR, state) <= NOON - 99 * HOUR, "the clock was set back"
+    suspended = state_with(GOOD, settings=replace(SETTINGS, suspended=True))
+    assert (schedule.due_at(NOON, suspended), summary(NOON, suspended)[1]) == (0, ["Snapshots suspended"])
+
+
+def test_failures_never_push_the_last_good_snapshot_out_of_the_history():
+    state = state_with(GOOD)
+    for number in range(3 * admission.HISTORY_LENGTH):
+        state = state.with_changes([Put(run := Snapshot(id=f"f{number}"))], state.version + 1, state.at + 1)
+        changes, _ = admission.admit(
+            state, RecordSnapshot(snapshot=replace(run, state="failed", errors=("down",)))
+        )
+        state = state.with_changes(changes, state.version + 1, state.at + 1)
+    assert len(state.snapshots) == admission.HISTORY_LENGTH + 1
+    assert summary(NOON, state) == ("failed", ["Snapshot failed"])
+    assert status.protections(NOON, state)["db", "n"].entry.taken_at == NOON
+
+
+def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_container():
+    user = (VolumeContainer(id="one", name="one", running=True),)
+    listing = [
+        LocalVolume(name="a", containers=user),
+        LocalVolume(name="b", containers=user),
+        LocalVolume(name="misspelt", labels={"io.swarmpy.snapshot": "flase"}),
+        LocalVolume(name="labelled", labels={"io.swarmpy.snapshot": "false"}),
+        LocalVolume(name="cache-1"),
+        LocalVolume(name="f" * 64),
+        LocalVolume(name="nfs", on_disk=False, options={"type": "nfs", "device": ":/"}),
+        LocalVolume(name="bound", on_disk=False, options={"o": "bind", "device": "/srv"}),
+    ]
+    found = selection.select(
+        state_with(GOOD), replace(SETTINGS, exclude=("cache-*",)), {"m": listing, "n": "down"}
+    )
+    assert found.groups == [{"m": ("a", "b")}, {"m": ("misspelt",)}]
+    assert found.excluded == {("labelled", "m"), ("cache-1", "m")}
+    assert found.errors == {("bound", "m"): selection.NOT_IN_ENGINE, ("db", "n"): "down"}
+
+
+def test_retention_keeps_what_a_manifest_or_a_restore_needs():
+    tags = {
+        "old": ("volume", "volume=db"), "restored": ("volume", "volume=db"), "torn": ("volume", "volume=db"),
+        "kept": ("volume", "volume=db"), "only": ("volume", "volume=unlisted"), "probe": ("probe",),
+        "future": ("role-of-a-later-version",), "first": ("manifest", "uses=old", "uses=restored", "uses=kept"),
+        "newest": ("manifest", "uses=kept", "uses=lost"),
+    }  # fmt: skip
+    stored = [ResticSnapshot(id=key, time=0, host="h", tags=value) for key, value in tags.items()]
+    assert retention.removable(NOON, stored, ["first", "newest"], ["restored"]) == [
+        "first",
+        "old",
+        "torn",
+        "probe",
+    ]
+    assert retention.removable(NOON, stored[:-2], []) == []
+    assert [message[-4:] for message in retention.missing_parts(stored)] == ["lost"]
+
+
+@pytest.mark.parametrize(
+    ("update", "message"),
+    [
+        (Update(repository={"location": "s3:other/bucket"}), "needs a password"),
+        (Update(repository={"location": "s3:other/bucket", "password": "p"}), "needs --env-file"),
+        (Update(repository={"location": "s3:https://id:hunter2@host/bucket"}), "invalid S3"),
+        (Update(repository={"location": "sftp://user:hunter2@host//path"}), "invalid SFTP"),
+        (Update(repository={"location": "relative"}), "unsupported repository"),
+        (Update(repository={"env": KEYS | {"RESTIC_PASSWORD_COMMAND": "hunter2"}}), "not supported"),
+        (Update(schedule="hourly"), "invalid schedule"),
+        (Update(keep={"daily": 0}), "invalid retention"),
+        (Update(freeze_timeout=HOUR), "invalid freeze timeout"),
+    ],
+)
+def test_bad_settings_are_refused_without_quoting_a_credential(update, message):
+    with pytest.raises((HttpError, InvalidArgument), match=message) as error:
+        updated(NOON, SETTINGS, update)
+    assert "hunter2" not in str(error.value)
