@@ -45,7 +45,7 @@ class _FilteredControl:
         if found.get("kind") == "node":
             return found
         # The placement of a task depends on all others.
-        return self._control.explain(self._view.with_neighbours(state), reference, now)
+        return self._control.explain(self._view.for_explain(state), reference, now)
 
     async def usage(self, _state: ClusterState, tasks: Iterable[Task]) -> Usage:
         return await self._control.usage(await self._control.wait_changed(-1), tasks)

@@ -24,6 +24,7 @@ from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.forward import GET_TIMEOUT
+from swarmpy.api.proxy.read_only import redact
 from swarmpy.api.resources.tasks import render_task
 from swarmpy.api.task_access import refusals
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
@@ -141,6 +142,9 @@ class RemoteContainers:
             reply, data = await _call(remote, "inspect", request)
             if reply.status != 200:
                 raise Unavailable(f"node {remote.node.hostname}: {remote.decode(data).get('message')}")
+            if restricted_user():  # the default options of the cluster or the Engine can be credentials
+                found = remote.decode(data)
+                data = msgspec.json.encode(found | {"HostConfig": redact(found.get("HostConfig"))})
             if not names_task:
                 return _response(reply, data)
             return render.json_response(remote.decode(data) | render_task(state, task))

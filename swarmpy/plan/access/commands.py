@@ -47,11 +47,6 @@ def own_service(state: ClusterState, user: User, command: Any) -> None:
     _check_own(user, "service", state.services.get(command.service))
 
 
-def _own_services(state: ClusterState, user: User, command: c.RebalanceServices) -> None:
-    for key in command.plans:
-        _check_own(user, "service", state.services.get(key))
-
-
 def _own_updates(state: ClusterState, user: User, command: c.ControlUpdate) -> None:
     for key in command.services:
         _check_own(user, "service", state.services.get(key))
@@ -129,7 +124,7 @@ def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> N
 RULES: dict[type[c.Command], Rule] = {
     c.CreateService: _new_service,
     **dict.fromkeys((c.UpdateService, c.RemoveService, c.RestartService, c.RunJob), own_service),
-    c.RebalanceServices: _own_services,
+    c.RebalanceServices: admin_only,
     c.ControlUpdate: _own_updates,
     c.DecideCanary: admin_only,
     c.CreateNetwork: _new_network,

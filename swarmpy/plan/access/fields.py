@@ -18,7 +18,7 @@ import msgspec
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import dependencies, devices
+from swarmpy.model.labels import dependencies, devices, snapshots
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
@@ -173,13 +173,15 @@ LABELS: dict[str, Rule] = {
     ),
 }
 """The rules of swarmpy's labels on services and containers. Any other needs the grant `label`."""
+VOLUME_LABELS = (ANONYMOUS_LABEL, snapshots.VOLUME_LABEL)
+"""Those that are free on a volume."""
 
 
 def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
     labels, on_service = struct.labels, isinstance(struct, service.ServiceSpec | container.ContainerSpec)
     for key, value in labels.items():
         found: Iterable[Grant | Need] = ()
-        if key == ANONYMOUS_LABEL:  # the leader sets it in a task's copy of the template
+        if key in VOLUME_LABELS and isinstance(struct, container.VolumeOptions):
             continue
         if on_service and key in LABELS:
             found = LABELS[key](subject, labels)

@@ -8,7 +8,7 @@ deployer may then change only how many tasks run and when, or return to an earli
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,6 +17,8 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import autoscale
+from swarmpy.model.labels.snapshots import COMMAND_LABEL
+from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Service, Task, User
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate, service_view
 from swarmpy.plan.access import fields
@@ -101,6 +103,10 @@ def check_service(state: ClusterState, user: User, old: Service | None, spec: Se
     """
     needed = check_additions(state, user, old, spec)
     powerful = [need for need in needed if _is_powerful(need)]
+    if old and spec.labels.get(COMMAND_LABEL) not in (None, old.view.labels.get(COMMAND_LABEL)):
+        # The command also runs in the tasks of earlier specs, for as long as the update leaves any.
+        live = (task for task in state.tasks_of(old.id) if task.status.state not in TERMINAL)
+        powerful += _powers(Owner(state, stack_of(old)), old, live)
     if old and powerful and _essence(state, spec) not in _approved(state, old):
         context = (
             ". The service has that from an admin, so a deployer can scale, restart and roll back the "
@@ -151,10 +157,13 @@ def check_task_access(state: ClusterState, user: User, task: Task) -> None:
     if (service := state.services.get(task.service_id)) is None:
         raise PermissionDenied("the task's service has been removed")
     check_stack(user, stack := stack_of(service), f"service {service.name}")
-    # The task may be older than its service's spec. The other way round, its slot may mean a newer task soon.
-    running = ServiceSpec(name=service.name, task_template=task.view)
-    needed = [
-        need for spec in (running, *specs_of(service)) for need in fields.needs(Owner(state, stack), spec)
-    ]
-    if powerful := [need for need in needed if _is_powerful(need)]:
+    if powerful := _powers(Owner(state, stack), service, [task]):
         raise refusal(stack, powerful, ". The task has that from an admin, so a deployer cannot enter it")
+
+
+def _powers(owner: Owner, service: Service, tasks: Iterable[Task]) -> list[Need]:
+    """Return the powerful settings without a grant in the service, and in tasks that may be older than it."""
+    templates = {task.template: task.view for task in tasks}.values()
+    running = (ServiceSpec(name=service.name, task_template=template) for template in templates)
+    needed = (need for spec in (*running, *specs_of(service)) for need in fields.needs(owner, spec))
+    return [need for need in needed if _is_powerful(need)]

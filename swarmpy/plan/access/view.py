@@ -182,9 +182,14 @@ class View:
             self._last = state, self._build(state)
         return self._last[1]
 
-    def with_neighbours(self, view: ClusterState) -> ClusterState:
-        """Add what the hidden tasks reserve on their nodes, and nothing that identifies them."""
-        tasks = self._last[0].tasks.rows.values() if self._last else ()
+    def for_explain(self, view: ClusterState) -> ClusterState:
+        """Add what the hidden tasks reserve on their nodes, and nothing that identifies them. Also add the
+        snapshot settings, of which an explanation says only whether they exist.
+        """
+        state = self._last[0] if self._last else view
+        if view.cluster and state.cluster:
+            view = dataclasses.replace(view, cluster=replace(view.cluster, snapshots=state.cluster.snapshots))
+        tasks = state.tasks.rows.values()
         hidden = (task for task in tasks if task.id not in view.tasks and holds_resources(task.status.state))
         return view.with_changes(Put(_anonymous(task, number)) for number, task in enumerate(hidden))
 

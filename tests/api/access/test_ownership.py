@@ -363,6 +363,17 @@ async def test_a_held_update_is_checked(team: Team) -> None:
     refused(await update(team.ci, "shop_web", label("path", "/")), "bind-ro=/var/log")  # of the released spec
 
 
+async def test_a_snapshot_command_does_not_reach_an_older_privileged_task(team: Team) -> None:
+    command, plain = label("io.swarmpy.snapshot-command", "sync"), container(Mounts=[])
+    slow = {"Mode": {"Replicated": {"Replicas": 2}}, "UpdateConfig": {"Parallelism": 1, "Delay": 10**15}}
+    accepted(await create(team.admin, "shop_web", BIND, slow))
+    refused(await update(team.ci, "shop_web", plain, command), "bind-ro=/var/log")
+    accepted(await update(team.ci, "shop_web", plain))
+    refused(await update(team.ci, "shop_web", command), "bind-ro=/var/log")
+    excluded = mount(Source="shop_cache", VolumeOptions={"Labels": {"io.swarmpy.snapshot": "false"}})
+    accepted(await create(team.ci, "shop_db", command, excluded))
+
+
 async def test_canaries(team: Team) -> None:
     canary = label("io.swarmpy.canary", "50%")
     accepted(await create(team.ci, "shop_web", canary, {"Mode": {"Replicated": {"Replicas": 2}}}))

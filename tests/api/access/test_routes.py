@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from yarl import URL
 
 from swarmpy.api.access.routes import RULES
+from swarmpy.model.streams.task_access import Reply
 from swarmpy.plan.access.roles import actions_of
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.ports import RaftRole, RaftStatus
@@ -248,6 +249,18 @@ async def test_exec(team: Team) -> None:
     refused(await start(team.dev, "billing_db"), "No such container", 404)
     refused(await start(team.dev, "shop_agent"), "bind-ro=/var/log")
     refused(await team.dev.call("POST", "/swarmpy/v1/targets/shop_agent/connect?port=80"), "bind-ro=/var/log")
+
+
+async def test_a_container_shows_no_log_options(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def call(*_: Any) -> tuple[Reply, bytes]:
+        config = {"HostConfig": {"LogConfig": {"Type": "splunk", "Config": {"splunk-token": VALUE}}}}
+        return Reply(status=200), json.dumps(config).encode()
+
+    monkeypatch.setattr("swarmpy.api.task_access.docker._call", call)
+    accepted(await create(team.ci, "shop_web"))
+    name = team.state.tasks_of(team.state.service_named("shop_web").id)[0].name
+    found = accepted(await team.ci.call("GET", f"/containers/{name}/json"))
+    assert found["HostConfig"]["LogConfig"]["Config"] == {"splunk-token": ""}
 
 
 async def test_permissions(team: Team) -> None:
