@@ -37,7 +37,6 @@ from swarmpy.agent.snapshots.handlers import snapshot_handlers
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks import shutdown
-from swarmpy.agent.tasks.images import untracked
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
@@ -248,7 +247,7 @@ class Agent:
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
             facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
-            devices=self._devices, volumes=volumes, track=self.disks.fetching if self.disks else untracked,
+            devices=self._devices, volumes=volumes, disks=self.disks,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
         handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)

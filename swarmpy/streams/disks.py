@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import disks as m
 from swarmpy.plan import features
@@ -43,6 +44,8 @@ def _require_support(node: Node) -> None:
 async def read_usage(open_stream: OpenStream, node: Node) -> m.NodeUsage:
     """Return what the node's host uses. Raises what `fan_out.ask_each` handles."""
     _require_support(node)
+    if node.status.state is not NodeState.READY:  # `node ls` must not wait for it
+        raise Unavailable(f"node {node.hostname} is {node.status.state.api_name}")
     async with asyncio.timeout(USAGE_TIMEOUT), open_stream(node, m.USAGE, {}) as stream:
         return msgspec.convert(await stream.recv(), m.NodeUsage)
 

@@ -14,10 +14,12 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.agent.disks.cleanup import DiskStreams
 from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.local_state import LocalState
+from swarmpy.agent.tasks.log_rotation import LogRotation
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
 from swarmpy.plan.disks.ledger import EngineImage
-from swarmpy.ports import EngineError
+from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError, ObservedContainer
 from swarmpy.ports.disks import DiskPorts
 from swarmpy.streams import disks
 from tests.node.test_image_fetch import End
@@ -119,3 +121,32 @@ async def test_a_damaged_ledger_gives_all_images_to_the_user(host: Host, tmp_pat
 async def test_an_older_node_is_not_asked(host: Host) -> None:
     with pytest.raises(FailedPrecondition, match=r"w1 runs a swarmpy older than 0\.3\.0"):
         await host.prune(level=1)
+
+
+async def test_the_engines_log_options_are_read_once_for_each_of_its_runs() -> None:
+    class Engine:
+        options, created, busy = {}, 0, True
+
+        async def create(self, _name: str, _config: dict) -> str:
+            if self.busy:
+                raise NameConflictError("still being created")
+            self.created += 1
+            return "id"
+
+        async def inspect(self, key: str) -> ObservedContainer:
+            return ObservedContainer(
+                key, "", {}, "created", log_driver=LogDriver(name="json-file", options=self.options)
+            )
+
+        async def remove(self, _key: str) -> None:
+            raise EngineError("device or resource busy")
+
+    rotation, config = LogRotation(engine := Engine()), {"Image": "app", "HostConfig": {}}
+    with pytest.raises(EngineUnavailableError):  # which does not fail the task
+        await rotation.apply(config)
+    engine.busy = False
+    first, second = await asyncio.gather(rotation.apply(config), rotation.apply(config))
+    assert (first, first["HostConfig"]["LogConfig"]["Config"]["max-file"], engine.created) == (second, "5", 1)
+    engine.options = {"max-size": "1g"}
+    rotation.engine_restarted()
+    assert await rotation.apply(config) == config

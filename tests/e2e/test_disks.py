@@ -8,6 +8,7 @@ import os
 import signal
 import tarfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -146,12 +147,18 @@ def test_a_small_disk_takes_100_deployments_and_a_noisy_logger(pair: Cluster) ->
     noisy, peak = inspect(pair, "noisy", "w1")["Id"], 0.0
     small = f"/proc/{nodes.init_process(pair.lab, pair.lab.node('w1')).pid}/root/var/lib/docker"
 
-    for number in range(1, 101):
+    def publish(number: int) -> str:
         if number % 2:
-            image = make_image(pair, f"registry:5000/app:{number}", str(number), 6)
-        else:
-            pair.swarmpy("image", "push", "-q", image := make_image(pair, f"app:{number}", str(number), 6))
-        pair.swarmpy("stack", "deploy", "--detach=false", "-c", "-", "shop", stdin=STACK % image)
+            return make_image(pair, f"registry:5000/app:{number}", str(number), 6)
+        pair.swarmpy("image", "push", "-q", image := make_image(pair, f"app:{number}", str(number), 6))
+        return image
+
+    image = publish(1)
+    for number in range(1, 101):
+        with ThreadPoolExecutor() as pool:
+            following = pool.submit(publish, number + 1)
+            pair.swarmpy("stack", "deploy", "--detach=false", "-c", "-", "shop", stdin=STACK % image)
+        image = following.result()
         peak = max(peak, 1 - os.statvfs(small).f_bavail / os.statvfs(small).f_blocks)
         if number == 50:  # the ledger must survive this
             pair.kill("w1", "daemon")
@@ -170,6 +177,7 @@ def test_a_small_disk_takes_100_deployments_and_a_noisy_logger(pair: Cluster) ->
 
     pair.swarmpy("system", "prune")
     assert len(listed(pair)) == 5, "the managers keep the pushed images of the last ten releases"
+    assert len(pair.engine("images", "-q", "registry:5000/app", node="w1").stdout.split()) == 5
     nodes.kill_program(pair.lab, pair.lab.node("registry"), "registry")
     for release in ("93", "94"):  # from the node's own copy, and from the manager
         pair.swarmpy("stack", "rollback", "--to", release, "--detach=false", "shop")
@@ -321,3 +329,23 @@ def test_prune_removes_own_classic_builds(pair: Cluster, tmp_path: Path) -> None
 @pytest.mark.parametrize("pair", [ENGINE_DIR], ids=["debian13"], indirect=True)
 def test_prune_removes_own_buildkit_cache(pair: Cluster, tmp_path: Path) -> None:
     check_builds(pair, tmp_path)
+
+
+@pytest.mark.full
+@pytest.mark.debian13
+@pytest.mark.parametrize("pair", [ENGINE_DIR], ids=["debian13"], indirect=True)
+def test_prune_with_the_containerd_image_store(pair: Cluster) -> None:
+    setting = '"features": {"containerd-snapshotter": true},'
+    restart_engine(pair, "w1", f"sed -i 's/.storage-driver.*/{setting}/' /etc/docker/daemon.json")
+    pair.engine("pull", make_image(pair, "registry:5000/app:mine", "mine"), node="w1")
+    pair.swarmpy("image", "push", make_image(pair, "app:1", "1"))
+    pair.create("app", "--constraint", "node.hostname==w1", *QUICK, image="app:1")
+    used = [inspect(pair, "app", "w1")["Image"]]
+    for version in "234":
+        image = make_image(pair, f"registry:5000/app:{version}", version)
+        pair.swarmpy("service", "update", "--image", image, "app")
+        used.append(inspect(pair, "app", "w1")["Image"])
+    before = image_ids(pair, "w1")
+    print(pair.swarmpy("system", "prune").stdout)
+    assert before - image_ids(pair, "w1") == set(used[:2])
+    assert pair.swarmpy("system", "prune").stdout == "Nothing to remove\n"

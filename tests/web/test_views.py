@@ -11,6 +11,7 @@ from playwright.async_api import Page, expect
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import JobRun, JobRuns, TaskStatus
+from swarmpy.model.streams.disks import DiskUsage, NodeUsage
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
@@ -89,6 +90,27 @@ async def test_doctor_shows_findings_with_their_fixes_and_checks_again(rig: Rig,
         await update_service(rig, "web", Mode={"Replicated": {"Replicas": 0}})
         await page.get_by_role("button", name="Check again").click()
         await expect(finding).to_have_count(0)
+
+
+async def test_node_cards_show_real_usage(rig: Rig, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    disks = (
+        DiskUsage(owner="swarmpy", path="/s", used_bytes=1, free_bytes=9),
+        DiskUsage(
+            owner="engine", path="/d", used_bytes=9 << 30, free_bytes=1 << 30, used_inodes=1, free_inodes=3
+        ),
+    )
+
+    async def read_usage(*_: object) -> NodeUsage:
+        return NodeUsage(cpu_percent=37, memory_used_bytes=1 << 30, memory_total_bytes=4 << 30, disks=disks)
+
+    monkeypatch.setattr("swarmpy.streams.disks.read_usage", read_usage)
+    async with serve(rig) as url:
+        await page.goto(url)
+        await page.get_by_role("link", name="Nodes").first.click()
+        for text in ("CPU used37%", "1 GiB / 4 GiB", "Disk used90%, 1 GiB free", "Inodes used25%, 3 free"):
+            await expect(page.locator("section.node").first).to_contain_text(text)
+        await page.locator("section.node h2 a").first.click()
+        await expect(page.locator("div.node")).to_contain_text("CPU used37%")
 
 
 async def test_keyboard_filter_and_focus_across_live_updates(rig: Rig, page: Page) -> None:

@@ -9,9 +9,10 @@ from contextlib import suppress
 from typing import Any
 
 from swarmpy.agent.devices import DeviceGrants
+from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.tasks.images import ImagePuller, TrackFetch, untracked
+from swarmpy.agent.tasks.images import ImagePuller, untracked
 from swarmpy.agent.tasks.log_rotation import LogRotation
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.model.images import id_in_tag
@@ -54,18 +55,18 @@ class TaskExecutor:
         *,
         devices: DeviceGrants,
         volumes: Volumes | None = None,
-        track: TrackFetch = untracked,
+        disks: DiskMonitor | None = None,
     ) -> None:
         self._devices, self._volumes = devices, volumes
         self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
         self._engine, self._networks, self._sockets = engine, networks, sockets
+        self._track = disks.fetching if disks else untracked
+        self.log_rotation = LogRotation(engine) if disks else None
         self._creates, self._starts, self._puller = (
             ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD),
             ConcurrencyLimiter(MAX_CONCURRENT_STARTS),
-            ImagePuller(engine, track),
+            ImagePuller(engine, self._track),
         )
-        self.log_rotation = LogRotation(engine)
-        self._track = track
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
@@ -113,7 +114,7 @@ class TaskExecutor:
         If a connection fails, the container is removed so that the next attempt starts clean.
         """
         config = await self._devices.grant(await self._resolve_interfaces(action.config), action.devices)
-        if action.rotate_logs:
+        if action.rotate_logs and self.log_rotation:
             config = await self.log_rotation.apply(config)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))

@@ -13,7 +13,7 @@ from typing import Any
 
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan.disks import logs
-from swarmpy.ports import Engine, EngineError
+from swarmpy.ports import Engine, EngineError, EngineUnavailableError, NameConflictError
 
 PROBE_NAME = "swarmpy-log-defaults"
 
@@ -48,8 +48,12 @@ class LogRotation:
         with suppress(EngineError):  # there is one only after a crash
             await self._engine.remove(PROBE_NAME)
         config = {"Image": image, "Entrypoint": ["none"], "HostConfig": {"NetworkMode": "none"}}
-        container_id = await self._engine.create(PROBE_NAME, config)
+        try:
+            container_id = await self._engine.create(PROBE_NAME, config)
+        except NameConflictError as error:  # an abandoned request is still creating it: try again
+            raise EngineUnavailableError(str(error)) from None
         try:
             return (await self._engine.inspect(container_id)).log_driver
         finally:
-            await self._engine.remove(container_id)
+            with suppress(EngineError):
+                await self._engine.remove(container_id)

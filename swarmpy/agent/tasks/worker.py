@@ -18,13 +18,13 @@ from msgspec.structs import asdict, replace
 from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.devices import DeviceGrants
+from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
-from swarmpy.agent.tasks.images import TrackFetch, untracked
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState
@@ -149,7 +149,7 @@ class Worker:
         fetcher: ImageFetcher | None = None,
         devices: DeviceGrants | None = None,
         volumes: Volumes | None = None,
-        track: TrackFetch = untracked,
+        disks: DiskMonitor | None = None,
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._mounts, self._state, self._trigger = mounts, state, trigger
@@ -173,7 +173,7 @@ class Worker:
         """Set, and then replaced, after each container listing."""
         self._executor = TaskExecutor(
             engine, network.engine_networks, sockets, mounts, fetcher, self._report_progress,
-            devices=self._devices, volumes=volumes, track=track,
+            devices=self._devices, volumes=volumes, disks=disks,
         )  # fmt: skip
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
@@ -350,7 +350,8 @@ class Worker:
                 logger.debug("Engine event stream ended: error=%s", error)
             finally:
                 refresh_timer.cancel()
-            self._executor.log_rotation.engine_restarted()
+            if self._executor.log_rotation:
+                self._executor.log_rotation.engine_restarted()
             self._trigger.refresh()
             await asyncio.sleep(RETRY_INTERVAL)
 
