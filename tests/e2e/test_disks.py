@@ -18,6 +18,7 @@ import pytest
 from swarmpy.lab import images as lab_images
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
+from swarmpy.lab.layout import REGISTRY
 from swarmpy.lab.preflight import find_busybox
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.test_builds import write
@@ -27,6 +28,8 @@ from tests.plugins.debian13 import ENGINE_DIR
 pytestmark = pytest.mark.lab
 
 ROTATION = {"Type": "json-file", "Config": {"max-file": "5", "max-size": "20m"}}
+DEPLOYMENTS = int(os.environ.get("SWARMPY_DISK_DEPLOYMENTS", "100"))
+"""An even number, 12 or more."""
 QUICK = ("--update-monitor", "1ms", "--rollback-monitor", "1ms")
 STACK = """
 services:
@@ -48,7 +51,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     try:
         yield cluster
     finally:
-        print(*(log(cluster, name)[-4000:] for name in ("m1", "w1")), sep="\n\n")
+        print(*(log(cluster, name)[-3000:] for name in ("m1", "w1")), sep="\n\n")
         labs.down(cluster.lab.name, print)
 
 
@@ -154,13 +157,13 @@ def test_a_small_disk_takes_100_deployments_and_a_noisy_logger(pair: Cluster) ->
         return image
 
     image = publish(1)
-    for number in range(1, 101):
+    for number in range(1, DEPLOYMENTS + 1):
         with ThreadPoolExecutor() as pool:
             following = pool.submit(publish, number + 1)
             pair.swarmpy("stack", "deploy", "--detach=false", "-c", "-", "shop", stdin=STACK % image)
         image = following.result()
         peak = max(peak, 1 - os.statvfs(small).f_bavail / os.statvfs(small).f_blocks)
-        if number == 50:  # the ledger must survive this
+        if number == DEPLOYMENTS // 2:  # the ledger must survive this
             pair.kill("w1", "daemon")
             pair.start("w1", "daemon")
     print(f"peak use: {peak:.0%}; cleanups: {log(pair, 'm1').count('disk cleaned up')}")
@@ -178,8 +181,11 @@ def test_a_small_disk_takes_100_deployments_and_a_noisy_logger(pair: Cluster) ->
     pair.swarmpy("system", "prune")
     assert len(listed(pair)) == 5, "the managers keep the pushed images of the last ten releases"
     assert len(pair.engine("images", "-q", "registry:5000/app", node="w1").stdout.split()) == 5
-    nodes.kill_program(pair.lab, pair.lab.node("registry"), "registry")
-    for release in ("93", "94"):  # from the node's own copy, and from the manager
+    nodes.kill_program(pair.lab, pair.lab.node(REGISTRY), "registry")
+    for release in (
+        str(DEPLOYMENTS - 7),
+        str(DEPLOYMENTS - 6),
+    ):  # from the node's own copy, and from the manager
         pair.swarmpy("stack", "rollback", "--to", release, "--detach=false", "shop")
         wait_until(lambda: len(pair.container_ids("shop_app", "w1")) == 1, 30, "the old task stops")
         assert read_file(pair, "shop_app", "w1") == release
