@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Protocol
@@ -63,8 +63,8 @@ class LiveVolumes(Protocol):
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the directory whose entry `DATA_DIRECTORY` is the volume, or its copy."""
 
-    async def update_copy(self, volume: LocalVolume) -> None:
-        """Bring the volume's copy close to the volume. The copy is removed with the volume."""
+    async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
+        """Bring the volume's copy close to the volume, reporting the bytes done. It goes with the volume."""
 
     def freeze(
         self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float

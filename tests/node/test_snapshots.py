@@ -48,8 +48,8 @@ class Node:
     def directory(self, volume, *, copy):
         return volume.name
 
-    async def update_copy(self, _volume):
-        await asyncio.sleep(1 if self.machine.name == "w1" else 2)
+    async def update_copy(self, _volume, _progress):
+        await asyncio.sleep(self.test.copy_seconds[self.machine.name])
 
     async def remove_copy(self, _volume):
         pass
@@ -78,6 +78,7 @@ class Cluster(Database):
     def __init__(self, monkeypatch):
         self.stored, self.files, self.live, self.freezes = {}, {}, {}, []
         self.reachable, self._numbers = True, count()
+        self.copy_seconds = {"w1": 1, "w2": 2}
         find = SimVolumes.find
 
         async def with_mountpoints(volumes, name=""):
@@ -264,4 +265,23 @@ def test_the_schedule_runs_once_a_period_across_leaders(db):
         assert not len((await db.state()).snapshots)
         assert key not in {manifest.id for manifest in db.check_manifests()}
 
+    db.run(scenario)
+
+
+@pytest.mark.slow
+def test_a_task_that_restarts_in_the_freeze_is_stored_again_and_a_hung_node_is_given_up(db, monkeypatch):
+    async def copy(node):
+        if len(db.freezes) == 1:
+            node.frozen = False  # the Engine unpauses a container to stop it
+
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        assert ((await db.snapshot()).state, len(db.freezes)) == ("complete", 2)
+        db.copy_seconds[db.source] = 3600
+        hung = await db.snapshot()
+        assert (hung.state, "no progress" in hung.errors[0]) == ("partial", True)
+
+    monkeypatch.setattr(Node, "copy", copy)
+    monkeypatch.setattr(capture, "MAX_SILENCE", 10)
     db.run(scenario)

@@ -25,7 +25,7 @@ def launcher(*, low: bool = True) -> tuple[str, ...]:
     if not low:
         return common
     session = ("sh", "-c", f'{{ echo {NICENESS} >/proc/self/autogroup; }} 2>/dev/null; exec "$@"', "sh")
-    return (*(_OWN_SCOPE if _can_start_scope() else ()), *session, "ionice", "-c", "2", "-n", "7", *common)
+    return (*session, *(_OWN_SCOPE if _can_start_scope() else ()), "ionice", "-c", "2", "-n", "7", *common)
 
 
 def _can_start_scope() -> bool:

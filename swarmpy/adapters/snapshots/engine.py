@@ -14,7 +14,7 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -235,13 +235,15 @@ class EngineLiveVolumes:
         parent = Path(volume.mountpoint).parent
         return str(parent / COPY_DIRECTORY if copy else parent)
 
-    async def update_copy(self, volume: LocalVolume) -> None:
+    async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
         """Make one pass. A copy that fails is removed, since it may have filled the disk."""
         try:
             if not await self.has_copy(volume):
                 size = await files.disk_usage(Path(volume.mountpoint))
                 await asyncio.to_thread(mirror.check_room, volume.mountpoint, size)
             async with _mirror("update", *self._paths([volume])) as process:
+                while (line := await _read_line(process)).isdigit():
+                    progress(int(line))
                 await _result(process)
         except OSError as error:
             raise _copy_error(str(error.strerror)) from error

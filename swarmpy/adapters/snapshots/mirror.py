@@ -1,6 +1,6 @@
 """Keeps a local copy of a directory that is being written to, and tells whether a directory has changed.
 
-    mirror.py update SOURCE TARGET ...     one pass while the writers run
+    mirror.py update SOURCE TARGET ...     one pass while the writers run; prints the bytes done so far
     mirror.py finish SOURCE TARGET ...     prints a line, waits for one, and makes the last pass
     mirror.py fingerprint SOURCE SECONDS   prints nothing unless SOURCE has been unchanged for SECONDS
 
@@ -30,6 +30,7 @@ BLOCK_BYTES = 128 << 10
 SETTLE_TIME = 2.0
 """Seconds within which a further write may leave a file's timestamps as they are."""
 MIN_RESERVE = 128 << 20
+REPORT_INTERVAL = 1.0
 CHANGED = 75
 """The exit status if the source changed although it should not have."""
 
@@ -155,7 +156,8 @@ class Mirror:
         """For each source inode with several names, the path of its copy."""
         self._taken: set[int] = set()
         """The target's inodes with several names that are the copy of some file."""
-        self._may_settle, self._grown = False, 0
+        self._may_settle, self._grown, self._size = False, 0, 0
+        self._next_report = time.monotonic() + REPORT_INTERVAL
         target.parent.mkdir(mode=0o700, exist_ok=True)
         target.mkdir(exist_ok=True)
         with suppress(FileNotFoundError, ValueError):
@@ -171,6 +173,8 @@ class Mirror:
         ):
             self._may_settle = not self._final and _tracks_mapped_writes(source)
             self._directory(source, target, "")
+        if not self._final:  # the volume may have grown until it needs the space itself
+            check_room(self._target, 0, self._size)
 
     def save(self) -> None:
         """Store the signatures for the next pass."""
@@ -190,6 +194,8 @@ class Mirror:
 
     def _entry(self, source: int, target: int, name: str, path: str, *, exists: bool) -> None:
         info = os.lstat(name, dir_fd=source)
+        self._report(0)
+        self._size += info.st_blocks * 512
         unchanged = exists and self._known.get(path) == _signature(info)
         if unchanged and info.st_nlink == 1:
             self._settled[path] = self._known[path]
@@ -270,6 +276,12 @@ class Mirror:
                 if os.pwrite(copy, block, offset) < len(block):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             offset += len(block)
+            self._report(size - offset)
+
+    def _report(self, remaining: int) -> None:
+        if not self._final and (now := time.monotonic()) >= self._next_report:
+            self._next_report = now + REPORT_INTERVAL
+            print(max(self._size - remaining, 0), flush=True)  # noqa: T201  read by the daemon
 
     def _grow(self, size: int) -> None:
         step = MIN_RESERVE // 4

@@ -12,6 +12,7 @@ import dataclasses
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import PurePath
 
 import msgspec
@@ -35,7 +36,7 @@ copy makes restic read every file, so a copy is not given up soon.
 """
 MAX_PASSES, SHORT_PASS = 3, 3.0
 """Passes before the freeze are repeated while one takes more than this many seconds."""
-COMMAND_TIMEOUT = 6 * 3600.0
+COMMAND_HOURS = 6
 
 
 class SnapshotStreams:
@@ -133,13 +134,17 @@ class _Save:
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
 
     async def _run_command(self, writer: Writer, command: str) -> None:
-        self._report(f"running the snapshot command in {writer.name}")
+        running = asyncio.create_task(self._live.run_command(writer, command))
         try:
-            await asyncio.wait_for(self._live.run_command(writer, command), COMMAND_TIMEOUT)
-        except TimeoutError:
-            raise VolumeError(
-                f"the snapshot command in {writer.name} did not end within {COMMAND_TIMEOUT / 3600:.0f} hours"
-            ) from None
+            for minutes in range(COMMAND_HOURS * 60):  # the leader gives up on a node that is silent
+                self._report(
+                    f"running the snapshot command in {writer.name}" + (f" ({minutes}m)" if minutes else "")
+                )
+                if (await asyncio.wait([running], timeout=60))[0]:
+                    return running.result()
+        finally:
+            running.cancel()
+        raise VolumeError(f"the snapshot command in {writer.name} did not end within {COMMAND_HOURS} hours")
 
     async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
         self._methods[volume.name], quiet = ss.FREEZE, 0.0
@@ -158,7 +163,7 @@ class _Save:
             began = loop.time()
             for volume in volumes:
                 self._report(f"copying {volume.name}")
-                await self._live.update_copy(volume)
+                await self._live.update_copy(volume, partial(self._report_bytes, f"copying {volume.name}"))
             if loop.time() - began < SHORT_PASS:
                 return
 
@@ -199,7 +204,7 @@ class _Save:
                 tags=(*tags_of(VOLUME, params.snapshot_id), f"volume={volume.name}", node_tag),
                 parent=parent.restic_id if parent and usable else "",
                 live=method != ss.FREEZE,
-                progress=lambda size: self._report(f"storing {volume.name} ({size >> 20:,} MiB)"),
+                progress=partial(self._report_bytes, f"storing {volume.name}"),
             )
         except ResticError as error:
             return ss.Outcome(name=volume.name, method=method, error=str(error))
@@ -220,3 +225,6 @@ class _Save:
 
     def _report(self, text: str) -> None:
         self._channel.try_send({"progress": text})
+
+    def _report_bytes(self, text: str, size: int) -> None:
+        self._report(f"{text} ({size >> 20:,} MiB)")

@@ -35,6 +35,9 @@ MAX_ATTEMPTS = 3
 """For volumes whose containers start or stop at the wrong moment, as in an update."""
 RETRY_INTERVAL = 2.0
 MAX_PROGRESS_LENGTH = 200
+MAX_SILENCE = 1800.0
+"""Seconds without progress after which a node is given up, so that its hung disk stops no other's snapshots.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +76,8 @@ class Capture:
 
     async def run(self) -> Snapshot:
         """Return the finished snapshot. Raises ResticError if it has no manifest."""
-        results = Results(selection.select(self._state, self._settings, await self._list_volumes()))
+        listings = await self._list_volumes()
+        results = Results(selection.select(self._state, self._settings, listings))
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._open_and_save_cluster(results))
@@ -86,7 +90,8 @@ class Capture:
         now = self._resources.clock.now()
         manifest, run = conclude(now, self._state, self._run, results, self._previous, stored)
         run = replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
-        await self._remove_unused_copies(results)
+        answered = [self._state.nodes[key] for key, listing in listings.items() if isinstance(listing, list)]
+        await self._remove_unused_copies(answered, results)
         return run
 
     async def _list_volumes(self) -> dict[str, list[LocalVolume] | str]:
@@ -178,14 +183,12 @@ class Capture:
             await everywhere(_Part.finish)
         return instant
 
-    async def _remove_unused_copies(self, results: Results) -> None:
-        keep: dict[str, list[str]] = {node.id: [] for node in self._state.nodes}
+    async def _remove_unused_copies(self, nodes: list[Node], results: Results) -> None:
+        keep = defaultdict[str, list[str]](list)
         for (name, node_id), outcome in results.outcomes.items():
             if outcome.method in ("", ss.FREEZE):
                 keep[node_id].append(name)
-        await ask_each(
-            self._state.nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id])
-        )
+        await ask_each(nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id]))
 
 
 class _Part:
@@ -228,16 +231,24 @@ class _Part:
         await self._expect("end")
 
     async def _expect(self, key: str) -> None:
-        message: Body = await self._stream.recv()
+        message = await self._receive()
         while "progress" in message:
             self._activities[self.node.id] = f"{self.node.hostname}: {message['progress']}"[
                 :MAX_PROGRESS_LENGTH
             ]
-            message = await self._stream.recv()
+            message = await self._receive()
         if "end" in message:
             self._end(msgspec.convert(message["end"], list[ss.Outcome]))
         elif key not in message:
             raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
+
+    async def _receive(self) -> Body:
+        try:
+            return await asyncio.wait_for(self._stream.recv(), MAX_SILENCE)
+        except TimeoutError:
+            raise Unavailable(
+                f"no progress for {MAX_SILENCE / 60:.0f} minutes: check its disk and Engine"
+            ) from None
 
     def _end(self, outcomes: list[ss.Outcome]) -> None:
         asked = (one for one in outcomes if one.name in self._params.volumes)

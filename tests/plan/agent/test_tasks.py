@@ -75,7 +75,7 @@ def kinds(actions: list[n.Action]) -> list[str]:
         (local(TaskState.STARTING, engine_error="port is taken"), (container("created"),), ["failed"]),
         (local(TaskState.STARTING), (container("running", pid=9),), ["running"]),
         (local(TaskState.STARTING), (container("running", pid=9, health="healthy"),), ["running"]),
-        (local(TaskState.STARTING), (container("paused", pid=9),), []),  # it has no health while it is frozen
+        (local(TaskState.STARTING), (container("paused", pid=9),), ["starting"]),  # its health is unknown
         (local(TaskState.RUNNING), (container("exited", exit_code=0),), ["complete"]),
         (local(TaskState.RUNNING), (container("exited", exit_code=3),), ["failed"]),
         (local(TaskState.RUNNING), (), ["failed"]),
