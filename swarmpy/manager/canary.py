@@ -12,7 +12,7 @@ from swarmpy.manager.usage import OpenStream
 from swarmpy.model.commands import AnyCommand, DecideCanary, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.streams.traffic import Versions
-from swarmpy.plan.canary import progression, status
+from swarmpy.plan.canary import judge, progression, status
 
 logger = logging.getLogger(__name__)
 
@@ -35,8 +35,10 @@ async def drive(
         state, previous, windows, commands = store.state, windows, {}, []
         for service, canary in status.with_canaries(state):
             key = (service.id, canary.spec_version, canary.step_started_at)
+            age = progression.step_age(now(), canary)
+            sample = judge.after_warm_up(sampled.get(service.name, Versions()), age)
             # The first sample of a step has requests from before it.
-            window = previous[key] + sampled.get(service.name, Versions()) if key in previous else Versions()
+            window = previous[key] + sample if key in previous else Versions()
             windows[key] = window
             commands.append(progression.decide(now(), state, service, canary, window))
         await asyncio.gather(*(_submit(submit, command) for command in commands if command))

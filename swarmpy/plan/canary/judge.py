@@ -20,11 +20,15 @@ PASS, WAIT, FAIL = "pass", "wait", "fail"
 ALPHA = 0.001
 """The probability that one interval ever misses its true value."""
 MIN_REQUESTS = 50
-"""Requests that the canary must serve before it can pass, or fail for its latency: a cold start is slow."""
+"""Requests that the canary must serve before it can pass."""
 ERROR_ODDS, ERROR_MARGIN = 1.5, 0.005
 """Clearly more errors: this many times the stable version's odds, and this share of the requests on top."""
 SLOWER_FACTOR, SLOWER_MS, SLOWER_MARGIN = 1.4, 25, 0.05
 """Clearly slower: by both this factor and this time, for this share of the requests."""
+WARM_UP, LATENCY_PERIOD = 15, 30
+"""Seconds of a step for which latency is ignored, and for which it is then observed before it can abort. At a
+high request rate, a cold start or one pause would otherwise be overwhelming evidence.
+"""
 ASSUMED_ERRORS = 0.05
 """The least that is assumed of a stable version with too few requests to compare with, as at 100%."""
 
@@ -69,10 +73,17 @@ class _Finding(NamedTuple):
     text: str
 
 
-def judge(window: Versions) -> Verdict:
-    """Judge what both versions have served in the same period, with the same shares throughout."""
+def after_warm_up(sample: Versions, age: float) -> Versions:
+    """Return the part of a sample that counts, `age` seconds into a step."""
+    if age > WARM_UP:
+        return sample
+    return Versions(Counts(sample.stable.responses), Counts(sample.canary.responses))
+
+
+def judge(window: Versions, age: float) -> Verdict:
+    """Judge what both versions have served, with the same shares throughout, `age` seconds into a step."""
     stable, canary = window.stable, window.canary
-    findings = [*_errors(stable, canary), *_latency(stable, canary)]
+    findings = [*_errors(stable, canary), *_latency(stable, canary, age)]
     if certain := [finding for finding in findings if finding.certain]:
         return Verdict(FAIL, certain[0].text)
     if canary.requests < MIN_REQUESTS:
@@ -98,7 +109,7 @@ def _tolerated_errors(share: float) -> float:
     return ERROR_ODDS * share / (1 + (ERROR_ODDS - 1) * share) + ERROR_MARGIN
 
 
-def _latency(stable: Counts, canary: Counts) -> Iterator[_Finding]:
+def _latency(stable: Counts, canary: Counts, age: float) -> Iterator[_Finding]:
     """Compare at every bound, the highest first, which covers the median as well as the tail."""
     if min(sum(stable.latency), sum(canary.latency)) < MIN_REQUESTS:
         return
@@ -108,7 +119,7 @@ def _latency(stable: Counts, canary: Counts) -> Iterator[_Finding]:
             old, new = _slower_than(stable, bound), _slower_than(canary, higher)
             if new.observed > old.observed + SLOWER_MARGIN:
                 yield _Finding(
-                    new.limit(0) > old.limit(1) + SLOWER_MARGIN,
+                    age >= WARM_UP + LATENCY_PERIOD and new.limit(0) > old.limit(1) + SLOWER_MARGIN,
                     f"the canary took over {higher} ms for {_of(new)}, "
                     f"the stable version over {bound} ms for {_of(old)}",
                 )

@@ -21,7 +21,7 @@ def decide(
 ) -> DecideCanary | None:
     """Return the command to submit, if any. `window` has the requests that this leader saw in the step."""
     step, age = status.current_step(canary), now - canary.step_started_at
-    verdict = judge.judge(window) if service.view.routes else None
+    verdict = judge.judge(window, step_age(now, canary)) if service.view.routes else None
     figures = _figures(window.stable), _figures(window.canary)
     command = partial(
         DecideCanary, service=service.id, spec_version=canary.spec_version, step=canary.step,
@@ -45,6 +45,11 @@ def decide(
     return (
         command(action="report", reason=reason) if changed and now - service.updated_at >= interval else None
     )
+
+
+def step_age(now: int, canary: Canary) -> float:
+    """Return the seconds for which the step's share has been in effect."""
+    return (now - canary.step_started_at) / SECOND if canary.step_started_at else 0.0
 
 
 def _has_served(now: int, state: ClusterState, service: Service, canary: Canary) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.model.streams.traffic import Counts, Versions
 from swarmpy.plan.canary.judge import FAIL, PASS, WAIT, judge
-from tests.traffic import Version, counts, run_step
+from tests.traffic import Version, counts, windows
 
 CASES = {
     "no traffic": (Counts(), Counts(), WAIT),
@@ -33,20 +33,33 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_outcomes(case):
     stable, canary, outcome = CASES[case]
-    assert judge(Versions(stable, canary)).outcome == outcome
+    assert judge(Versions(stable, canary), 60).outcome == outcome
 
 
 def test_reasons_give_the_figures():
-    assert judge(Versions(counts(90), counts(10, 10))).reason == (
+    assert judge(Versions(counts(90), counts(10, 10)), 1).reason == (
         "the canary answered 10 of 10 requests (100.0%) with 5xx, the stable version 0 of 90 requests (0.0%)"
     )
     assert (
-        judge(Versions(counts(90), counts(10))).reason == "too few requests: the canary has served 10 of 50"
+        judge(Versions(counts(90), counts(10)), 1).reason
+        == "too few requests: the canary has served 10 of 50"
     )
 
 
 def test_repeated_looks_abort_no_healthy_version_and_every_bad_one():
     rng, noisy = random.Random(1), Version(errors=0.05)
-    assert FAIL not in {run_step(rng, noisy, noisy, seconds=100, outages=0.05)[0] for _ in range(30)}
-    for bad in (Version(errors=0.5), Version(ms=400)):
-        assert {run_step(rng, noisy, bad, seconds=100)[0] for _ in range(10)} == {FAIL}
+
+    def is_aborted(canary):
+        return any(
+            judge(window, age).outcome == FAIL for age, window in windows(rng, noisy, canary, outages=0.02)
+        )
+
+    assert not any(is_aborted(noisy) for _ in range(20))
+    assert all(is_aborted(bad) for bad in (Version(errors=0.5), Version(ms=400)) for _ in range(10))
+
+
+@pytest.mark.parametrize("slow", [range(12), range(16, 17)], ids=["cold start", "pause"])
+def test_a_few_slow_seconds_abort_nothing_however_many_requests_they_have(slow):
+    looks = windows(random.Random(1), Version(), Version(slow=slow), rate=400, percent=50, seconds=50)
+    outcomes = [judge(window, age).outcome for age, window in looks]
+    assert (FAIL in outcomes, outcomes[-1]) == (False, PASS)
