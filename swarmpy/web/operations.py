@@ -133,6 +133,20 @@ async def roll_back(upstream: Upstream, service_id: str, body: Json) -> Json:
     return await _update(upstream, f"/services/{service_id}", check, rollback="previous")
 
 
+def _control_update(verb: str) -> Action:
+    """Return the action for `verb`. The body's `canary` is the ID of the one shown, or null."""
+
+    async def action(upstream: Upstream, service_id: str, body: Json) -> Json:
+        progress = await upstream.post("/swarmpy/v1/progress", {"Services": [service_id]})
+        running = (one["canary"] for one in progress["services"] if one["canary"] and one["canary"]["active"])
+        if body.get("canary") != next((canary["id"] for canary in running), None):
+            raise RequestError(409, f"cannot {verb}: the canary has changed meanwhile; review it again")
+        await upstream.post(f"/swarmpy/v1/services/{service_id}/{verb}", {})
+        return {"warnings": []}
+
+    return action
+
+
 def _set_availability(availability: str) -> Action:
     async def action(upstream: Upstream, node_id: str, _body: Json) -> Json:
         def edit(node: Json) -> None:
@@ -162,6 +176,7 @@ ACTIONS: dict[str, Action] = {
     "services/{id}/scale": scale,
     "services/{id}/restart": restart,
     "services/{id}/rollback": roll_back,
+    **{f"services/{{id}}/{verb}": _control_update(verb) for verb in ("promote", "abort", "pause", "resume")},
     "stacks/{stack}/rollback": releases.roll_back,
     "nodes/{id}/drain": _set_availability("drain"),
     "nodes/{id}/activate": _set_availability("active"),

@@ -10,13 +10,16 @@ from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import JobRun, JobRuns, TaskStatus
+from swarmpy.model.objects import JobRun, JobRuns, TaskStatus, VersionFigures
 from swarmpy.model.streams.disks import DiskUsage, NodeUsage
+from swarmpy.model.streams.traffic import Traffic, Versions
+from swarmpy.plan.admission.network import initial_ingress
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
 from tests.api.test_releases import deploy, upgrade
+from tests.traffic import counts
 from tests.web.browser import act, browser_page, go, open_tab, region, row
 from tests.web.conftest import serve, update_service
 
@@ -280,3 +283,48 @@ async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) ->
         await act(page, "Roll back", shows="app:1")
         await expect(region(page, "Releases")).to_contain_text("Rollback to 1")
     assert rig.control.current.service_named("shop_web").view.task_template.container.image == "app:1"
+
+
+async def test_a_canary_is_shown_with_its_traffic_and_steered(rig: Rig, page: Page) -> None:
+    upgrade(rig)
+    control, labels = (
+        rig.control,
+        {"io.swarmpy.canary": "10%,50%", "io.swarmpy.routes": "a.test,port=80,tls=off"},
+    )
+    control.evolve(
+        [Put(initial_ingress(control.current.cluster, 0))] * (not control.current.ingress_network())
+    )
+    key = await rig.create(Labels=labels)
+    control.recent_traffic = Traffic({"web": Versions(counts(90, ms=40), counts(10, 4, ms=40))}, {}, 4.0)
+
+    async def release(image: str) -> None:
+        await update_service(rig, key, TaskTemplate={"ContainerSpec": {"Image": image}})
+        await expect(region(page, "Canary")).to_contain_text(image)
+
+    await page.set_viewport_size({"width": 375, "height": 700})
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Services", "web")
+        for name, figure in (("Requests", "25/s"), ("Errors (5xx)", "4%"), ("Latency (p95)", "49.2 ms")):
+            await expect(region(page, name).locator(".figure")).to_have_text(figure)
+        await release("app:2")
+        service = control.current.services[key]
+        judged = replace(service.canary, reason=HOSTILE, candidate=VersionFigures(requests=10, errors=4))
+        control.evolve([Put(replace(service, canary=judged))])
+        await expect(region(page, "Canary")).to_contain_text(ESCAPED)
+        await expect(row(page, "Canary").first).to_contain_text("4 (40%)")
+        assert await fits_the_screen(page)
+        for verb in ("Pause", "Resume", "Next step"):
+            await act(page, verb)
+        await expect(region(page, "Canary")).to_contain_text("step 2 of 2")
+
+        await page.get_by_role("button", name="Promote").click()
+        await release("app:3")
+        await page.get_by_role("dialog").get_by_role("button", name="Promote").click()
+        await expect(page.get_by_role("alert").filter(has_text="changed meanwhile")).to_be_visible()
+        await page.get_by_role("button", name="Cancel").click()
+        await act(page, "Abort")
+        await expect(region(page, "Last canary")).to_contain_text("Aborted")
+        await release("app:4")
+        await act(page, "Promote")
+        await expect(region(page, "Last canary")).to_contain_text("Promoted")

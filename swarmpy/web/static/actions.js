@@ -21,7 +21,7 @@ export async function perform(path, body, message) {
 }
 
 function pausedNotice(service) {
-  const text = "Its last update was paused after a failure. This change builds on that spec and resumes the update.";
+  const text = "Its last update is paused. This change builds on that spec, and may resume the update.";
   return service.update?.state.endsWith("paused") && notice("warn", text);
 }
 

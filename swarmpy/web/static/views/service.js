@@ -20,6 +20,7 @@ import { h } from "../dom.js";
 import { capitalize, count, number, toDate, withoutDigest } from "../format.js";
 import { serviceStatus, severity, taskStatus } from "../health.js";
 import { poll, store, where } from "../store.js";
+import { canaryCard, updateAction } from "./canary.js";
 import { explainPanel } from "./explain.js";
 import { LogPanel } from "./logs.js";
 import { portsOf, rolloutMeter } from "./services.js";
@@ -95,8 +96,10 @@ export function serviceView({ id, signal }) {
     if (tab === "explain") return data ? explainPanel(data.explain) : loading(error);
     if (tab === "settings") return data ? settingsPanel(service, data) : loading(error);
     return [
+      service.canary?.active && canaryCard(service),
       h("div.thirds", rolloutCard(service), usage()),
       traffic(),
+      !service.canary?.active && canaryCard(service),
       card("Task history", listing.filterBox(), data ? historyTable(listing, service, data.tasks) : loading(error)),
     ];
   }
@@ -112,11 +115,12 @@ export function serviceView({ id, signal }) {
       service.stack && stackLink(service.stack),
       ...portsOf(service).slice(0, 4),
     ];
+    const actions = [updateAction(service), serviceActions(service)];
     const subtitle = about.filter(Boolean).map((part, index) => [index > 0 && " · ", part]);
     const tabLink = ([name, title]) =>
       h("a", { href: `#/services/${id}/${name}`, "aria-current": name === tab && "page" }, title);
     return [
-      pageHeader({ title: service.name, parent: "services", status, subtitle, actions: serviceActions(service) }),
+      pageHeader({ title: service.name, parent: "services", status, subtitle, actions }),
       status.detail && notice(status.tone, capitalize(status.detail)),
       h("nav.tabs", { "aria-label": "Service" }, Object.entries(TABS).map(tabLink)),
       h("div.column", { key: tab }, panel(service, tab)),
