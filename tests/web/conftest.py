@@ -11,10 +11,10 @@ import msgspec
 from swarmpy.client.api import Client
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.web.server import Dashboard
-from tests.api.conftest import Rig, listener_settings, rig
+from tests.api.conftest import Rig, rig
 from tests.cli.ssh.conftest import ssh
 
-__all__ = ["listener_settings", "rig", "ssh"]
+__all__ = ["rig", "ssh"]
 
 
 @asynccontextmanager
