@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.adapters.snapshots import freezer as freezer_script
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
 from tests.e2e.cluster import wait_until
@@ -183,3 +185,25 @@ def test_a_freeze_ends_when_the_daemon_is_killed(
     wait_until(lambda: not paused(), 60, "the task is thawed")
     wait_until(lambda: "partial" in snapshot(cluster, "ls").stdout, 120, "the snapshot is partial")
     assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]]
+
+
+@pytest.mark.destructive
+def test_a_freeze_ends_while_the_engine_hangs(cluster):
+    start_counter(cluster, "hung")
+    (container,), node = cluster.container_ids("counter", "w1"), cluster.lab.node("w1")
+    count = cluster.lab.node_dir(node) / "docker/volumes/hung-a/_data/n"
+    engine = nodes.find_program(cluster.lab, node, "engine").pid
+    key = cluster.engine("inspect", "-f", "{{.Id}}", container, node="w1").stdout.strip()
+    on_node = (sys.executable, "-m", "swarmpy", "lab", "exec", "--name", cluster.lab.name, "w1", "--")
+    command = (*on_node, sys.executable, "-I", freezer_script.__file__, "/run/docker.sock", "600", key)
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        os.kill(engine, signal.SIGSTOP)
+        try:
+            frozen_at = count.read_text()
+            process.stdin.close()
+            wait_until(lambda: count.read_text() != frozen_at, 60, "the task runs again")
+        finally:
+            os.kill(engine, signal.SIGCONT)
+        process.stdout.read()
+    assert cluster.engine("inspect", "-f", "{{.State.Status}}", key, node="w1").stdout == "running\n"

@@ -122,8 +122,13 @@ class _Freeze:
             raise VolumeError(f"cannot write {self._owner.record}: {error.strerror}") from error
         arguments = self._owner.socket, str(self._limit), *self._containers
         self._freezer = await _start(*_PYTHON, freezer.__file__, *arguments)
-        if await _read_line(self._freezer) != b"frozen":
-            raise DisturbedError("one of its containers could not be paused")
+        try:
+            async with asyncio.timeout_at(self._began + self._limit):
+                answer = await _read_line(self._freezer)
+        except TimeoutError:
+            answer = b""
+        if answer != b"frozen":
+            raise DisturbedError("one of its containers could not be paused in time")
 
     async def copy(self) -> None:
         _write_line(self._copier)
@@ -138,15 +143,14 @@ class _Freeze:
     async def end(self) -> float:
         if self._freezer is None:
             return 0.0
-        _write_line(self._freezer)
-        status = await self._freezer.wait()
-        if status:
+        seconds, _ = await _finish(self._freezer)
+        if status := self._freezer.returncode:
             raise (
                 self._timeout_error()
                 if status == freezer.TIMED_OUT
                 else DisturbedError("the freeze broke off")
             )
-        return asyncio.get_running_loop().time() - self._began
+        return float(seconds)
 
     async def close(self) -> None:
         """End the freeze, also if the freezer was killed."""
@@ -281,8 +285,7 @@ class EngineLiveVolumes:
         """Unpause the containers of a freeze whose freezer was killed, retrying until the Engine answers."""
         with suppress(FileNotFoundError):
             for container in (await asyncio.to_thread(self.record.read_text)).split():
-                while not await asyncio.to_thread(freezer.unpause, self.socket, container):  # noqa: ASYNC110  the Engine
-                    await asyncio.sleep(freezer.RETRY_INTERVAL)
+                await _finish(await _start(*_PYTHON, freezer.__file__, self.socket, "thaw", container))
                 logger.warning("container thawed after an interrupted snapshot: container=%s", container)
             self.record.unlink()
 
