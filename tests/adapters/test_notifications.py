@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -72,6 +73,13 @@ def test_errors_give_the_reason_but_no_part_of_the_url(hook):
     assert send(hook.url) == {"error": "the receiver answered with HTTP status 403"}
     hook.answering.clear()
     assert send(f"{hook.url}?rto=0.1") == {"error": "cannot connect to the receiver, or it does not answer"}
+
+
+@pytest.mark.full
+def test_an_answer_that_takes_some_seconds_counts(hook):
+    hook.answering.clear()
+    threading.Timer(6, hook.answering.set).start()
+    assert send(hook.url) == {"service": "JSON"}
 
 
 def test_nothing_is_sent_for_a_daemon_that_has_stopped(hook):

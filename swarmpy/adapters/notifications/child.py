@@ -19,6 +19,8 @@ from apprise.conversion import text_to_markdown
 
 MAX_SECONDS = 30
 """Ends the process if the daemon is no longer there to do so."""
+READ_TIMEOUT = 20.0
+"""Seconds for the receiver's answer. With Apprise's 4 s, a slow receiver would get each message repeatedly."""
 RENDERS_TEXT_AS_MARKDOWN = ("Discord", "Guilded", "Mattermost")
 """Services that format what Apprise sends them as plain text."""
 UNKNOWN_URL = (
@@ -44,6 +46,8 @@ def serve(request: dict[str, Any]) -> dict[str, str]:
         return {
             "error": "the daemon has stopped"
         }  # it could not record the delivery, which would be repeated
+    if "rto=" not in request["url"]:
+        target.socket_read_timeout = max(target.socket_read_timeout, READ_TIMEOUT)
     title, body = request["title"], request["body"]
     if service in RENDERS_TEXT_AS_MARKDOWN and target.resolve_format("text") == apprise.NotifyFormat.TEXT:
         title, body = map(text_to_markdown, (title, body))

@@ -23,6 +23,7 @@ _NOUNS = {
     "node-certificate": "certificate of node",
     "service": "service",
     "canary": "service",
+    "update": "service",
     "job": "job",
     "receiver": "receiver",
     "release": "stack",

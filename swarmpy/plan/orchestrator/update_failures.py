@@ -18,6 +18,8 @@ from swarmpy.state.snapshot import ClusterState
 
 UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
+MESSAGE_ROLLED_BACK = "update rolled back"
+"""Begins the message of a rollback that a failure has started."""
 
 
 def is_updating(service: Service) -> bool:
@@ -53,7 +55,7 @@ def apply_failure_action(
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}")
     if config.failure_action == "rollback":
         try:
-            rolled_back = _roll_back(now, state, service, f"update rolled back {reason}")
+            rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}")
             return Plan((Put(rolled_back, f"update rolled back: task {failed[0]} failed"),), now)
         except ClusterError as error:
             reason += f"; it cannot be rolled back: {error}"

@@ -16,6 +16,7 @@ PROBLEMS: tuple[Source, ...] = (
     services.service_problems,
     services.job_problems,
     services.canary_problems,
+    services.rollback_problems,
     services.release_problems,
     certificates.route_problems,
     certificates.identity_problems,

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from operator import is_
 from typing import Literal
+from urllib.parse import quote
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
@@ -20,6 +21,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.orchestrator.update_failures import MESSAGE_ROLLED_BACK
 from swarmpy.plan.problems.model import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
 from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
@@ -56,7 +58,9 @@ class ServiceHealth:
     @property
     def volatile(self) -> bool:
         """Whether it can change as time passes, or with other services."""
-        return bool(self.failing or self.held or not self.counts.converged)
+        is_short = self.counts.running + self.finished < self.counts.total
+        is_starting = is_short and mode_of(self.service).rolling and not self.pending
+        return bool(self.failing or self.held or is_starting)
 
     @property
     def status(self) -> Status:
@@ -243,6 +247,24 @@ def canary_problems(facts: Facts) -> Iterator[Problem]:
             )
 
 
+def rollback_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the failed updates that are being rolled back. In a stack, the release fails instead."""
+    for service in facts.state.services.rows.values():
+        update = service.update
+        if update and update.message.startswith(MESSAGE_ROLLED_BACK) and not history.stack_of(service):
+            yield Problem(
+                kind="update",
+                subject=f"{service.id}/{update.started_at}",
+                name=service.name,
+                severity="warning",
+                label="Update failed",
+                detail=update.message,
+                fix=f"see 'swarmpy service ps {service.name}'",
+                link=f"services/{service.id}",
+                occurred_at=update.started_at,
+            )
+
+
 def release_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the releases that failed recently. An automatic rollback does not supersede one."""
     for release in facts.state.releases.rows.values():
@@ -259,7 +281,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
             label=f"Release {release.number} failed",
             detail=release.reason,
             fix=f"see 'swarmpy stack history {release.stack}', then deploy again or roll back",
-            link=f"stacks/{release.stack}/releases",
+            link=f"stacks/{quote(release.stack, safe='')}",
             stack=release.stack,
             occurred_at=release.ended_at,
             superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),

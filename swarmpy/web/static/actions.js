@@ -5,14 +5,14 @@ import { inline, loading, notice, tag } from "./components.js";
 import { openDialog, toast } from "./dialog.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
-import { byName, refresh, sorted, store, where } from "./store.js";
+import { byName, may, refresh, sorted, store, where } from "./store.js";
 import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
 
 // A deployer is sent only its own stacks, so an action that it has applies to everything on the page.
 export function button(label, onclick, isPossible = true, action = "deploy") {
-  if (store.session.read_only || (store.permissions && !store.permissions.actions.includes(action))) return null;
+  if (store.session.read_only || !may(action)) return null;
   return h("button", { key: label, onclick, disabled: !isPossible || Boolean(store.problem) }, label);
 }
 

@@ -11,7 +11,7 @@ import { capitalize, clock, number } from "./format.js";
 import { problems } from "./health.js";
 import { icon } from "./icons.js";
 import { listenForKeys, showShortcuts } from "./keyboard.js";
-import { connect, onRefresh, refresh, store } from "./store.js";
+import { connect, may, onRefresh, refresh, store } from "./store.js";
 import { doctorView } from "./views/doctor.js";
 import { eventsView } from "./views/events.js";
 import { networksView } from "./views/networks.js";
@@ -32,7 +32,7 @@ const SECTIONS = [
   { path: "volumes", title: "Volumes", key: "v", list: volumesView },
   { path: "secrets", title: "Secrets", key: "c", list: secretsView },
   { path: "events", title: "Events", key: "e", list: eventsView },
-  { path: "doctor", title: "Doctor", key: "d", list: doctorView },
+  { path: "doctor", title: "Doctor", key: "d", list: doctorView, action: "admin" },
 ];
 const PROBLEMS = {
   token: ["Access token needed", "Open the full URL that “swarmpy dashboard” printed. It changes at every start."],
@@ -97,7 +97,7 @@ function sidebar() {
   return h(
     "aside.sidebar",
     h("a.brand", { href: "#/" }, h("img", { src: "logo.svg", alt: "" }), "swarmpy"),
-    h("nav", { "aria-label": "Sections" }, SECTIONS.map(entry)),
+    h("nav", { "aria-label": "Sections" }, SECTIONS.filter(({ action }) => !action || may(action)).map(entry)),
     h(
       "footer",
       h("span.connection", { class: tone, title: store.session?.host }, state),

@@ -45,6 +45,9 @@ function cached(table, name, compute) {
   return derived[table].get(name);
 }
 
+/** Return whether the user may take this kind of action, such as deploy or admin. */
+export const may = (action) => !store.permissions || store.permissions.actions.includes(action);
+
 export const byName = (a, b) => collator.compare(a.name, b.name);
 
 /** Return a table's rows, sorted by name. */

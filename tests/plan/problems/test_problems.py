@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.model.disks import FILLING, FULL, DiskPressure
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Release, User
 from swarmpy.pki import ca
@@ -95,6 +96,26 @@ def test_a_failed_release_shows_until_the_next_deployment_or_for_a_day():
     assert (found(cluster), len(find_problems(facts_of(cluster), superseded=True))) == ([], 1)
     cluster.now += DAY + 1
     assert find_problems(facts_of(cluster), superseded=True) == []
+
+
+def test_an_update_that_fails_and_is_rolled_back():
+    cluster, config = PlanHarness(make_node("w1")), {"FailureAction": "rollback", "Order": "start-first"}
+    key = cluster.create(spec("web", UpdateConfig=config))
+    cluster.run_agents()
+    cluster.update(key, spec("web", image="app:2", UpdateConfig=config))
+    cluster.report(
+        max(cluster.live(key), key=lambda task: task.spec_version), TaskState.REJECTED, "no such image"
+    )
+    assert found(cluster) == [("warning", "web", "Update failed")]
+
+
+@pytest.mark.parametrize(("level", "severity"), [(FILLING, "warning"), (FULL, "critical")])
+def test_a_disk_that_is_filling(level, severity):
+    cluster = PlanHarness(
+        make_node("w1", disk=DiskPressure(level=level, path="/var/lib/docker", resource="space"))
+    )
+    [problem] = find_problems(facts_of(cluster))
+    assert (problem.kind, problem.severity, "/var/lib/docker" in problem.detail) == ("disk", severity, True)
 
 
 def test_certificates_near_expiry():

@@ -4,7 +4,7 @@ import { badge, card, empty, link, Listing, meter, muted, pageHeader, stat, time
 import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
 import { isProblem, isRollingOut, nodeStatus, problems, quorum, serviceStatus, severity } from "../health.js";
-import { sorted, store, where } from "../store.js";
+import { may, sorted, store, where } from "../store.js";
 import { eventDetails, eventSubject, eventTitle } from "./events.js";
 import { roleOf } from "./nodes.js";
 import { rolloutMeter } from "./services.js";
@@ -90,7 +90,7 @@ function problemsCard(listing) {
       badge(problem),
     );
   const allClear = h("div.ok", empty("check", "No problems", "Failing services and unreachable nodes appear here."));
-  return card("Problems", more("doctor", "Check for risks"), shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
+  return card("Problems", may("admin") && more("doctor", "Check for risks"), shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
 }
 
 function rolloutsCard() {
