@@ -5,19 +5,22 @@ import random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Notification, Receiver
+from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
 from swarmpy.plan.audit import describe_command
 from swarmpy.plan.notifications import admission, alerts, messages
 from swarmpy.plan.notifications.timers import Timers
 from swarmpy.plan.problems.model import Problem
 from swarmpy.plan.problems.registry import find_problems
+from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
+from tests.plan.volumes.test_restores import REPOSITORY
 
 
 class Watched(PlanHarness):
@@ -146,6 +149,24 @@ def test_a_health_checks_output_stays_in_the_cluster():
     )
     assert cluster.wait(40) == ["Failing: service web"]
     assert (UNHEALTHY in cluster.bodies[0], "hunter2" in cluster.bodies[0]) == (True, False)
+
+
+def test_a_user_that_expires_has_not_recovered():
+    cluster = Watched()
+    cluster.put(
+        Put(User(id="u", name="ci", role="admin", created_at=1, expires_at=cluster.now + 60 * SECOND))
+    )
+    assert cluster.wait(100)[1:] == ["Expired: user ci"]
+
+
+def test_a_failed_snapshot_is_reported_at_once_and_turning_snapshots_off_is_no_recovery():
+    cluster = Watched()
+    original = cluster.state.cluster
+    failed = Snapshot(id="s", state="failed", errors=("no space",))
+    cluster.put(Put(replace(original, snapshots=SnapshotSettings(repository=REPOSITORY))), Put(failed))
+    assert cluster.wait(2) == ["Snapshot failed"]
+    cluster.put(Put(original))
+    assert cluster.wait(40) == ["Turned off: snapshots"]
 
 
 def test_many_problems_at_once_are_one_bounded_message():

@@ -20,7 +20,7 @@ from apprise.conversion import text_to_markdown
 MAX_SECONDS = 30
 """Ends the process if the daemon is no longer there to do so."""
 READ_TIMEOUT = 20.0
-"""Seconds for the receiver's answer. With Apprise's 4 s, a slow receiver would get each message repeatedly."""
+"""Seconds for the receiver's answer. With Apprise's 4 s, a slow one would get each message repeatedly."""
 RENDERS_TEXT_AS_MARKDOWN = ("Discord", "Guilded", "Mattermost")
 """Services that format what Apprise sends them as plain text."""
 UNKNOWN_URL = (

@@ -25,15 +25,24 @@ _NOUNS = {
     "canary": "service",
     "update": "service",
     "job": "job",
+    "user": "user",
     "receiver": "receiver",
     "release": "stack",
     "certificate": "certificate of",
 }
-_NAMES = {"quorum": "quorum margin", "root-ca": "root CA"}
+_NAMES = {
+    "quorum/cluster": "quorum margin",
+    "root-ca/cluster": "root CA",
+    "snapshot/schedule": "snapshots",
+    "snapshot/verification": "verification of snapshots",
+    "snapshot/retention": "removal of expired snapshots",
+}
+"""By key, the subjects that the problem's label names already."""
 _OBJECTS = {
     **dict.fromkeys(("node", "node-certificate", "disk"), "node"),
     **dict.fromkeys(("service", "job"), "service"),
     "receiver": "receiver",
+    "user": "user",
 }
 """The kind of object whose ID is the subject."""
 _ACTIVE = re.compile(r"@|<(?=\S)|\](?=[(:])")
@@ -50,7 +59,7 @@ def plain(text: str, limit: int = MAX_LINE) -> str:
 
 def subject(problem: Problem) -> str:
     """Name what a problem is about, such as "node w1"."""
-    name = _NAMES.get(problem.kind) or f"{_NOUNS.get(problem.kind, '')} {problem.name}".strip()
+    name = _NAMES.get(problem.key) or f"{_NOUNS.get(problem.kind, '')} {problem.name}".strip()
     return name[:MAX_TITLE]
 
 
@@ -75,7 +84,7 @@ def alarm(facts: Facts, begun: Sequence[tuple[Problem, Sequence[Problem]]]) -> N
 def recovery(facts: Facts, ended: Sequence[Alert], remaining: Sequence[Problem]) -> Notification:
     """Report that problems have ended, and which of their effects have not."""
     ordered = sorted(ended, key=lambda alert: (bool(alert.cause), not alert.critical, alert.name))
-    headlines = [f"{_outcome(facts.state, alert)}: {alert.name}" for alert in ordered]
+    headlines = [f"{_outcome(facts, alert)}: {alert.name}" for alert in ordered]
     lines = [
         f"{headline}, reported {_duration(facts.now - alert.since)} ago."
         for headline, alert in zip(headlines, ordered, strict=True)
@@ -105,7 +114,7 @@ def trial(wall: int, state: ClusterState, receiver: str, sender: str) -> Notific
 
 
 def _headline(problem: Problem) -> str:
-    return problem.label if problem.kind in _NAMES else f"{problem.label}: {subject(problem)}"
+    return problem.label if problem.key in _NAMES else f"{problem.label}: {subject(problem)}"
 
 
 def _describe(problem: Problem) -> str:
@@ -114,9 +123,20 @@ def _describe(problem: Problem) -> str:
     return _headline(problem) + (f" ({detail})." if detail else ".")
 
 
-def _outcome(state: ClusterState, alert: Alert) -> str:
-    kind, _, key = alert.key.partition("/")
-    return "Removed" if kind in _OBJECTS and state.object(_OBJECTS[kind], key) is None else "Recovered"
+def _outcome(facts: Facts, alert: Alert) -> str:
+    """Say how a problem has ended. It may only have lost its subject."""
+    state, (kind, _, key) = facts.state, alert.key.partition("/")
+    if kind in _OBJECTS and state.object(_OBJECTS[kind], key) is None:
+        return "Removed"
+    if kind == "user" and 0 < state.users[key].expires_at <= facts.wall:
+        return "Expired"
+    if kind == "snapshot" and state.cluster and state.cluster.snapshots is None:
+        return "Turned off"
+    if kind == "certificate" and not any(
+        route.host == key for item in state.services for route in item.view.routes
+    ):
+        return "Removed"
+    return "Recovered"
 
 
 def _and_more(count: int) -> str:

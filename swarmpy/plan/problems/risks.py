@@ -8,13 +8,21 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.disks import logs
 from swarmpy.plan.disks.settings import threshold
-from swarmpy.plan.problems.model import Facts, Problem, Severity
+from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.problems.registry import Source
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.snapshots.schedule import settings_of
+from swarmpy.plan.snapshots.selection import excluded_by_mounts
+from swarmpy.plan.snapshots.status import protections
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
 from swarmpy.plan.volumes.waits import listed
+
+MAX_MANUAL_AGE = 7 * DAY
+"""How long a snapshot is recent if there is no schedule to judge it by."""
+UNCONFIGURED = "snapshots are not configured"
+_UNSAVED = {"pending": "none was taken yet", "failed": "the last attempt failed", "overdue": "one is overdue"}
 
 
 def _of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
@@ -83,6 +91,35 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
             yield _of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
 
 
+def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
+    """Yield the local volumes that have no recent snapshot, grouped by the reason."""
+    state, reasons = facts.state, dict[str, list[str]]()
+    if (settings := settings_of(state)) is None:
+        used = (
+            item for item in state.volumes if item.users and is_local(item) and item.node_id in state.nodes
+        )
+        excluded = excluded_by_mounts(state)
+        reasons[UNCONFIGURED] = [item.name for item in used if item.name not in excluded]
+    for (name, _), protection in protections(facts.wall, state).items():
+        is_old = facts.wall - protection.entry.taken_at > MAX_MANUAL_AGE
+        if protection.health == "ok" and settings and not settings.schedule and is_old:
+            reasons.setdefault(f"the last is over {MAX_MANUAL_AGE // DAY} days old", []).append(name)
+        elif protection.health in _UNSAVED:
+            reasons.setdefault(_UNSAVED[protection.health], []).append(name)
+    for reason, names in reasons.items():
+        if names:
+            yield Problem(
+                kind="volume-snapshot",
+                subject=reason,
+                name=listed(set(names)),
+                severity="warning",
+                label="No recent snapshot",
+                detail=f"{reason}, so data would be lost with its disk",
+                fix=f"run 'swarmpy snapshot {'create' if settings else 'configure'}'",
+                link="volumes",
+            )
+
+
 def unlimited_logs(facts: Facts) -> Iterator[Problem]:
     """Yield the services whose logs can fill a disk."""
     for service in facts.state.services:
@@ -110,6 +147,7 @@ RISKS: tuple[Source, ...] = (
     mixed_versions,
     replicas_on_one_node,
     unsafe_affinity,
+    unsaved_volumes,
     unlimited_logs,
     no_cleanup,
     no_receiver,

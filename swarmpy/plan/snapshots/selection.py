@@ -46,7 +46,7 @@ def commands(state: ClusterState) -> dict[str, str]:
     return {key: command for key, command in labelled if command.strip()}
 
 
-def _excluded_by_mounts(state: ClusterState) -> set[str]:
+def excluded_by_mounts(state: ClusterState) -> set[str]:
     """Return the volumes whose mount has the label. The Engine keeps only those of a volume's creation."""
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
@@ -79,7 +79,7 @@ def select(
                 selection.errors[key] = NOT_IN_ENGINE
     for record in filter(is_restoring, state.restoring_volumes()):
         selection.errors[record.name, record.node_id] = "it is being restored"
-    names = _excluded_by_mounts(state)
+    names = excluded_by_mounts(state)
     for key in (*selection.volumes, *selection.errors):
         if key[0] in names or any(fnmatchcase(key[0], pattern) for pattern in settings.exclude):
             selection.excluded.add(key)

@@ -5,16 +5,17 @@ from msgspec.structs import replace
 
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import JobRun, JobRuns, Release, User
+from swarmpy.model.objects import JobRun, JobRuns, Release, Snapshot, SnapshotSettings, User, VolumeSnapshot
 from swarmpy.pki import ca
 from swarmpy.plan.problems.model import DAY
 from swarmpy.plan.problems.registry import find_problems
-from swarmpy.plan.problems.risks import RISKS
+from swarmpy.plan.problems.risks import RISKS, unsaved_volumes
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
+from tests.plan.volumes.test_restores import REPOSITORY
 
 
 def found(cluster, cache=None):
@@ -165,6 +166,28 @@ def test_risks_of_services(text, kind, expected):
     cluster = VolumeHarness(new=True)
     cluster.deploy(text)
     assert (kind in risks(cluster)) == expected
+
+
+def test_a_volume_needs_a_recent_snapshot():
+    cluster = VolumeHarness(new=True)
+
+    def reasons():
+        return [(item.name, item.detail.partition(",")[0]) for item in unsaved_volumes(facts_of(cluster))]
+
+    cluster.deploy(stateful("shared", mounts=[mount("nas", type="nfs")]))
+    assert reasons() == []
+    cluster.deploy(stateful())
+    assert reasons() == [("data", "snapshots are not configured")]
+    cluster.put(Put(replace(cluster.state.cluster, snapshots=SnapshotSettings(repository=REPOSITORY))))
+    assert reasons() == [("data", "none was taken yet")]
+    [volume] = cluster.state.volumes_named("data")
+    entry = VolumeSnapshot(name="data", node_id=volume.node_id, taken_at=cluster.now, restic_id="v")
+    cluster.put(
+        Put(Snapshot(id="s", state="complete", restic_id="m", started_at=cluster.now, volumes=(entry,)))
+    )
+    assert reasons() == []
+    cluster.now += 8 * DAY
+    assert reasons() == [("data", "the last is over 7 days old")]
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4])
