@@ -25,6 +25,7 @@ _NOUNS = {
     "canary": "service",
     "update": "service",
     "job": "job",
+    "restore": "volume",
     "user": "user",
     "receiver": "receiver",
     "release": "stack",
@@ -136,7 +137,7 @@ def _outcome(facts: Facts, alert: Alert) -> str:
         route.host == key for item in state.services for route in item.view.routes
     ):
         return "Removed"
-    return "Recovered"
+    return "No longer waiting" if kind == "restore" else "Recovered"  # it may have been cancelled
 
 
 def _and_more(count: int) -> str:
