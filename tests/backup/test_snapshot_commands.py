@@ -1,13 +1,27 @@
-"""Bad input to the commands that restore from snapshots."""
+"""The commands that restore from snapshots: bad input, and what they report."""
 
 from __future__ import annotations
 
 import pytest
 
+from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.adapters.restic import make_restic
+from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume, host_of, tags_of
+from swarmpy.ports.images import ImagePorts
+from swarmpy.streams import backup_file
+from swarmpy.streams.cluster_snapshot import save_cluster
+from swarmpy.streams.snapshot_repository import write_manifest
 from tests.api.conftest import rig  # noqa: F401  fixtures
 from tests.backup.test_commands import api_fixture, run  # noqa: F401  fixtures
+from tests.backup.test_format import PASSPHRASE, SAMPLE
+from tests.restic_servers import PASSWORD, path_repository
 
-SNAPSHOT = ("restore", "--from-snapshot", "/backups", "--password-file", "key")
+SNAPSHOT = ("restore", "--from-snapshot", "/backups", "--password-file", "password")
+
+
+@pytest.fixture(autouse=True)
+def password(tmp_path):
+    (tmp_path / "password").write_text(f"{PASSWORD}\n")
 
 
 @pytest.mark.parametrize(
@@ -33,3 +47,44 @@ async def test_bad_input_changes_nothing(api, run, words, said):  # noqa: F811  
     code, output = await run(*words)
     assert (code, api.local.calls, api.control.current) == (1, [], before)
     assert said in output
+
+
+@pytest.mark.restic
+@pytest.mark.full
+async def test_report_names_what_returns_and_what_does_not(api, run, tmp_path):  # noqa: F811  a fixture
+    restic, repository = make_restic(tmp_path / "cache"), path_repository(tmp_path)
+    api.server._context.restic = lambda: restic
+    api.server._context.images = ImagePorts(FileBlobStore(tmp_path / "images"), None)
+    api.local.become("inactive")
+    words = ("restore", "--from-snapshot", repository.location, "--password-file")
+    assert "there is no repository at" in (await run(*words, "password"))[1]
+    await restic.init(repository)
+    assert "has no snapshot of a cluster" in (await run(*words, "password"))[1]
+    (tmp_path / "wrong").write_text("wrong")
+    assert "check --password-file" in (await run(*words, "wrong"))[1]
+
+    state = backup_file.read(SAMPLE.read_bytes(), PASSPHRASE).state
+    options = {"host": host_of(state.cluster.id), "tags": tags_of(CLUSTER, "s"), "salt": bytes(32)}
+    ids, _ = await save_cluster(restic, repository, state, None, now=state.at, **options)
+    dumps = SavedVolume(
+        name="dumps", node_id="gone", node_name="w9", restic_id="1", snapshot_id="s", taken_at=10**18,
+        size=2000, method="command",
+    )  # fmt: skip
+    manifest = Manifest(
+        id="s", cluster_id=state.cluster.id, taken_at=state.at, volumes=(dumps,), errors=("w1 was down",),
+        cluster=SavedCluster(restic_ids=ids, snapshot_id="s", taken_at=state.at),
+    )  # fmt: skip
+    await write_manifest(restic, repository, manifest)
+    code, said = await run(*words, "password", "--dry-run")
+    assert (code, api.local.calls) == (0, [])
+    volume = next(item for item in state.volumes if item.users)
+    assert "Volumes:   dumps of w9: 1.953KiB, 2001-09-09T01:46:40Z (" in said
+    assert f"Missing:   {volume.name} of {volume.node_name} for {volume.users[0].name}: excluded" in said
+    assert "Failed:    w1 was down" in said
+    assert "rely only on what its snapshot command wrote" in said
+
+    said = (await run(*words, "password"))[1]
+    [request] = api.local.calls
+    assert (request.grace, request.state.cluster.snapshots.repository) == (0, repository)
+    assert "swarmpy snapshot configure --resume" in said
+    assert f"swarmpy volume rm --force --node {volume.node_id} {volume.name}" in said

@@ -119,17 +119,14 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
     stored = files_of(repository)
 
     with new_lab("recovery", workers=1, with_cluster=False) as cluster:
+        for node in ("m1", "w1"):
+            cluster.start(node, "daemon")
         restore = ("restore", "--from-snapshot", *repository)
         listed = cluster.swarmpy(*restore, "--dry-run", seconds=120).stdout
-        assert re.search(r"app_data of w[12] for app_db\.1: [\d.]+ ?MB, .* ago\)", listed), listed
         assert cluster.swarmpy("node", "ls", check=False).returncode
         printed = cluster.swarmpy(*restore, seconds=240).stdout
-        assert "Autolock is on" in printed
-        assert "waiting: no node can take volume app_data" in printed
-        assert (
-            "could not be restored from its snapshot yet"
-            in cluster.swarmpy("explain", "app_db", check=False).stdout
-        )
+        explained = cluster.swarmpy("explain", "app_db", check=False).stdout
+        print(printed, explained)
         token = cluster.swarmpy("join-token", "-q", "worker").stdout.strip()
         cluster.swarmpy("join", "--token", token, cluster.lab.node("m1").address, node="w1")
         cluster.wait_running("app_db", 1, seconds=120)
@@ -150,11 +147,16 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
         cluster.swarmpy("service", "update", "-d", "--constraint-rm", "node.role==worker", "app_db")
         cluster.swarmpy("snapshot", "restore", "app_data", seconds=240)
         cluster.start("w1", "node")
+        cluster.start("w1", "daemon")
         cluster.wait_running("app_web", 2, seconds=120)
         check_rows(cluster, expected)
         copies = cluster.swarmpy("volume", "ls", "--format", "{{.Name}} {{.Node}} {{.Status}}").stdout
         assert {"app_data m1 in use", "app_data w1 left behind"} < set(copies.splitlines())
 
+    assert re.search(r"app_data of w[12] for app_db\.1: [\d.]+MiB, .* ago\)", listed)
+    assert "Autolock is on" in printed
+    assert "waiting: no node can take volume app_data" in printed
+    assert "could not be restored from its snapshot yet" in explained
     plain = ("restic", "--no-cache", "--repo", *repository)
     subprocess.run(
         [*plain, "restore", "--tag=volume=app_data", "--target", tmp_path / "out", "latest"], check=True

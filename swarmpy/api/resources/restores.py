@@ -207,6 +207,6 @@ def _summary(manifest: Manifest, recovery: Recovery) -> render.Json:
         "taken_at": render.timestamp(manifest.taken_at),
         "errors": list(manifest.errors),
         "volumes": _restores(recovery.state),
-        "missing": [_volume(volume) for volume in recovery.missing],
+        "missing": [_volume(volume) | {"node_id": volume.node_id} for volume in recovery.missing],
         "skipped": [{"name": entry.name, "from": entry.node_name} for entry in recovery.skipped],
     }

@@ -149,8 +149,8 @@ def _missing_steps(missing: list[Json]) -> Iterator[str]:
             "The snapshot has no data for some volumes. A task that is tied to one waits until you",
         )
         yield from ("import a copy with 'swarmpy volume import', or let it start empty:", "")
-    for item in missing:
-        yield f"    swarmpy volume rm --force --node {shlex.join((item['from'], item['name']))}"
+    for item in missing:  # by ID, because a new machine may have the old one's name
+        yield f"    swarmpy volume rm --force --node {shlex.join((item['node_id'], item['name']))}"
 
 
 def _follow_volumes(client: Client, reply: Json) -> int:
