@@ -23,7 +23,7 @@ from tests.cli.conftest import Run
         ("service lst", 1, "list"),
         ("volume mv", 1, "move"),
         ("restart web", 1, "service restart"),
-        ("logs web", 1, "service logs' or 'stack logs"),
+        ("logs web", 1, "service logs' or 'stack logs' or 'route logs"),
         ("scale web=2", 1, "service scale"),
         ("rebalance", 1, "service rebalance"),
         ("unlock", 1, "swarm unlock"),

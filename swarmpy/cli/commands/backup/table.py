@@ -25,7 +25,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "restore",
-            "Restore a cluster from a backup or a snapshot, with this node as its only manager",
+            "Restore a cluster from a backup or snapshot, with this node as its only manager",
             "swarmpy.cli.commands.backup.handlers:restore",
             args="[FILE|-]",
             count=(0, 1),

@@ -37,7 +37,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "explain",
-            "Explain the placement of a task or service, why it is not running, or how a URL is served",
+            "Explain where a task or service runs, what it waits for, or how a URL is served",
             "swarmpy.cli.commands.system.explain:explain",
             args="TASK|SERVICE|URL",
             count=(1, 1),
