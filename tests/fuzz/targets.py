@@ -1277,11 +1277,15 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 def proxy_replies(line: str) -> None:
     for parse in (
         proxy_runtime.parse_workers,
-        proxy_runtime.parse_failed_reloads,
         proxy_runtime.parse_servers,
         proxy_runtime.parse_sessions,
     ):
         assert len(parse([line])) <= 1
     assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
+    assert proxy_runtime.parse_failed_reloads([line]) >= 0
+    stats = ["# pxname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx", "web:1,,2"]
+    assert (
+        proxy_runtime.parse_counters(stats, [f"0x1: key={line} http_req_cnt={line}"])["web:1"].requests == 2
+    )
     entry = proxy_runtime.parse_access(line)
     assert entry is None or entry.duration_ms >= 0
