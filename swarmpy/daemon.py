@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -38,7 +39,7 @@ from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
 from swarmpy.adapters.linux.bind_sources import HostBindSources
 from swarmpy.adapters.linux.devices import DeviceFiles
-from swarmpy.adapters.linux.interfaces import has_address, interfaces, source_address_for
+from swarmpy.adapters.linux.interfaces import has_address, has_interface, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
 from swarmpy.adapters.linux.resources import ProcResources
@@ -65,6 +66,7 @@ from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
+from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.node import Node
@@ -86,6 +88,7 @@ from swarmpy.ports import (
 from swarmpy.ports.disks import DiskPorts
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.restic import Restic
+from swarmpy.ports.tunnels import Tunnels
 
 if TYPE_CHECKING:
     from swarmpy.adapters.snapshots.engine import EngineLiveVolumes
@@ -112,6 +115,14 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
     first = preferred_name(disk, in_cluster=disk.exists(record.FILE))
     names = sorted(BALANCERS, key=lambda name: name != first) if option == "auto" else [option]
     return FallbackBalancer(disk, *(BALANCERS[name]() for name in names))
+
+
+@cache
+def make_tunnels() -> Tunnels:
+    """Create the WireGuard adapter, which imports pyroute2."""
+    from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
+
+    return WireGuardTunnels()
 
 
 class SystemDependencies:
@@ -163,6 +174,8 @@ class SystemDependencies:
             prober=UdpProber(),
             path_prober=KernelPathProber(),
             proxy=HAProxyHost(),
+            tunnels=make_tunnels,
+            has_tunnel=lambda: has_interface(DEVICE),
         )
 
     @property

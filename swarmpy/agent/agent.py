@@ -31,10 +31,12 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.network.tunnel_supervisor import TunnelSupervisor
 from swarmpy.agent.routes import RouteProxy
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.snapshots.handlers import snapshot_handlers
 from swarmpy.agent.streams import StreamServer
+from swarmpy.agent.supervision import supervise
 from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
@@ -82,28 +84,11 @@ DESCRIBE_RETRY_INTERVAL = 0.5
 """Seconds between attempts until the first read succeeds."""
 HOST_POLL_TIMEOUT = 1.0
 """Seconds that the first session waits for the host's usage, which saves a second write of the node."""
-RESTART_DELAY = 1.0
-"""Seconds before a failed component is restarted."""
 WIPE_TIMEOUT = 60.0
 """Seconds that a leaving node waits for its containers to stop before it force-removes them."""
 
 OnCluster = Callable[[m.Welcome | m.ClusterUpdate], None]
 OnRemoved = Callable[[], Awaitable[None]]
-
-
-async def _supervise(component: Callable[[], Awaitable[None]]) -> None:
-    """Run `component` until it returns, reporting any exception and restarting it.
-
-    A node whose worker or session died silently would appear healthy but do nothing.
-    """
-    while True:
-        try:
-            return await component()
-        except Exception as error:
-            asyncio.get_running_loop().call_exception_handler(
-                {"message": "agent component failed and will be restarted", "exception": error}
-            )
-        await asyncio.sleep(RESTART_DELAY)
 
 
 class _NodeNetwork:
@@ -241,6 +226,7 @@ class Agent:
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
         self._reconciler = self._network.reconciler
+        self._tunnel = TunnelSupervisor(self._reconciler, disk, clock, entropy, self._session.report_tunnel)
         self.disks = DiskMonitor(disks, disk, clock, state, self._on_disk_pressure) if disks else None
         fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(
@@ -250,8 +236,7 @@ class Agent:
             devices=self._devices, volumes=volumes, disks=self.disks,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
-        handlers |= self._volumes.handlers() | self._report_handlers(bind_sources)
-        handlers |= snapshot_handlers(volumes, live_volumes, restic)
+        handlers |= self._report_handlers(bind_sources) | snapshot_handlers(volumes, live_volumes, restic)
         self._streams = StreamServer(transport, handlers | self._access_handlers(task_access))
         self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
 
@@ -294,8 +279,9 @@ class Agent:
         self._reconciler.changed()
 
     def set_autolock(self, enabled: bool) -> None:
-        """With autolock, keep the probe key out of the agent's files, which are not encrypted."""
+        """With autolock, keep the probe and tunnel keys out of the agent's files, which are not encrypted."""
         self._reconciler.persist_probe_key(not enabled)
+        self._tunnel.persist_keys(not enabled)
 
     def manager_stalled(self, reason: str) -> None:
         """Report why this node's manager has stopped applying the Raft log; "" when it applies it again."""
@@ -327,6 +313,7 @@ class Agent:
         if engine_info is not None:
             self.description = await self._describe(engine_info)
             self._described.set()
+        await self._tunnel.restore()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
         await self._mounts.restore()
@@ -334,19 +321,19 @@ class Agent:
         self._session.update_managers(saved.managers)
         self._network.peer_monitor.set_key(self._reconciler.probe_key)
         self._tasks = [
-            asyncio.create_task(_supervise(self._describe_loop), name="describe"),
-            asyncio.create_task(_supervise(self._worker.run), name="worker"),
-            asyncio.create_task(_supervise(self._worker.readiness.run), name="readiness"),
-            asyncio.create_task(_supervise(self._run_session), name="session"),
+            asyncio.create_task(supervise(self._describe_loop), name="describe"),
+            asyncio.create_task(supervise(self._worker.run), name="worker"),
+            asyncio.create_task(supervise(self._worker.readiness.run), name="readiness"),
+            asyncio.create_task(supervise(self._run_session), name="session"),
             asyncio.create_task(self._record_baseline(), name="diagnostics-baseline"),
-            asyncio.create_task(_supervise(self._reconciler.run), name="network"),
-            asyncio.create_task(_supervise(self._network.peer_monitor.run), name="peer-monitor"),
-            asyncio.create_task(_supervise(self.attachments.run), name="attachments"),
-            asyncio.create_task(_supervise(self._host.run), name="host-monitor"),
-            asyncio.create_task(_supervise(self._network.host_ports.run), name="host-ports"),
-            asyncio.create_task(_supervise(self._network.routes.run), name="routes"),
-            asyncio.create_task(_supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
-            *([asyncio.create_task(_supervise(self._monitor_disks), name="disks")] if self.disks else []),
+            asyncio.create_task(supervise(self._reconciler.run), name="network"),
+            asyncio.create_task(supervise(self._network.peer_monitor.run), name="peer-monitor"),
+            asyncio.create_task(supervise(self.attachments.run), name="attachments"),
+            asyncio.create_task(supervise(self._host.run), name="host-monitor"),
+            asyncio.create_task(supervise(self._network.host_ports.run), name="host-ports"),
+            asyncio.create_task(supervise(self._network.routes.run), name="routes"),
+            asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
+            *([asyncio.create_task(supervise(self._monitor_disks), name="disks")] if self.disks else []),
         ]
 
     @staticmethod
@@ -373,6 +360,7 @@ class Agent:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tunnel.stop()
         self._mounts.close()
         await self._logs.stop()
         await self._streams.stop()
@@ -392,7 +380,7 @@ class Agent:
         for task in sessions:
             if task in self._tasks:  # unless the agent has stopped meanwhile
                 self._tasks.remove(task)
-                self._tasks.append(asyncio.create_task(_supervise(self._run_session), name="session"))
+                self._tasks.append(asyncio.create_task(supervise(self._run_session), name="session"))
 
     async def wipe(self) -> None:
         """End the session, then remove all of the cluster's containers and networks from this node."""
@@ -409,6 +397,7 @@ class Agent:
         await self.attachments.wipe()
         self._reconciler.clear_tables()
         await self._network.routes.wipe()
+        await self._tunnel.wipe()
         await self._reconciler.wipe()
         await remove_engine_networks(self._engine)
 
@@ -420,10 +409,10 @@ class Agent:
         return TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id).handlers()
 
     def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
-        """Return the stream handlers that report on containers, requests, bind sources and disks."""
+        """Return the stream handlers for containers, requests, tunnel, volumes, disks and bind sources."""
         engine, find = self._engine, self._worker.container_of
         handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
-        handlers |= self._network.routes.handlers()
+        handlers |= self._network.routes.handlers() | self._tunnel.handlers() | self._volumes.handlers()
         handlers |= DiskStreams(self.disks, self._cluster_id).handlers() if self.disks else {}
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
@@ -475,6 +464,7 @@ class Agent:
         if isinstance(message, m.Welcome):
             self._on_welcome(message)
         self._network.rotate_probe_key(message.rotation)
+        self._tunnel.update(message.tunnel)
         if self.disks:
             self.disks.set_threshold(message.disk_threshold)
         self._worker.save_soon()

@@ -18,6 +18,7 @@ from swarmpy.model import codec
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network.tables import NetworkTable
+from swarmpy.model.network.tunnels import TunnelConfig
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.plan.disks.ledger import Ledger
@@ -27,6 +28,7 @@ logger = logging.getLogger(__name__)
 
 DIRECTORY = "agent"
 TASKS_FILE = "agent/tasks"
+TUNNEL_FILE = f"{DIRECTORY}/tunnel"
 NETWORKS_FILE = "agent/networks"
 DISKS_FILE = "agent/disks"
 _CHECKSUM_SIZE = 4
@@ -86,6 +88,41 @@ def save_disks(disk: Disk, saved: SavedDisks) -> None:
     """Durably save the disks file. Raises OSError."""
     disk.mkdir(DIRECTORY)
     disk.replace(DISKS_FILE, _add_checksum(codec.encode(saved)))
+
+
+class SavedTunnel(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of the tunnel file: private keys, oldest first, and working endpoints by node ID."""
+
+    config: TunnelConfig | None = None
+    keys: tuple[str, ...] = ()
+    endpoints: dict[str, str] = {}
+
+    def __repr__(self) -> str:
+        return "SavedTunnel()"
+
+
+def load_tunnel(disk: Disk) -> SavedTunnel:
+    """Load the tunnel file. A missing or damaged one reads as empty; the leader resends the configuration."""
+    try:
+        return codec.decode(SavedTunnel, _verify_checksum(disk.read(TUNNEL_FILE)))
+    except FileNotFoundError:
+        return SavedTunnel()
+    except (codec.CodecError, OSError) as error:
+        logger.warning("cannot read the saved tunnel, waiting for the leader: error=%s", error)
+        return SavedTunnel()
+
+
+def save_tunnel(disk: Disk, saved: SavedTunnel) -> None:
+    """Durably save the tunnel file. Raises OSError."""
+    disk.mkdir(DIRECTORY)
+    disk.replace(TUNNEL_FILE, _add_checksum(codec.encode(saved)))
+
+
+def remove_tunnel(disk: Disk) -> None:
+    """Durably remove the tunnel file. Raises OSError."""
+    if disk.exists(TUNNEL_FILE):
+        disk.unlink(TUNNEL_FILE)
+        disk.sync_dir(DIRECTORY)
 
 
 def load_networks(disk: Disk) -> SavedNetworks:

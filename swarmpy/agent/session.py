@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
 
@@ -117,6 +118,8 @@ class Session:
         self._heartbeat_period, self._welcomed = 1.0, asyncio.Event()
         self._period_changed = asyncio.Event()
         self._description_changed = False
+        self._tunnel: TunnelReport | None = None
+        self._tunnel_sent: TunnelReport | None = None
 
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""
@@ -161,6 +164,12 @@ class Session:
         """Queue the current node description for the leader."""
         self._description_changed = True
         self._report_due.set()
+
+    def report_tunnel(self, report: TunnelReport | None) -> None:
+        """Queue the tunnel's report, if it has changed. Each new session gets the latest again."""
+        if report != self._tunnel:
+            self._tunnel, self._tunnel_sent = report, None
+            self._report_due.set()
 
     async def run(self) -> None:
         """Maintain a session until cancelled. Raises NodeRemovedError or DuplicateNodeError."""
@@ -225,7 +234,7 @@ class Session:
         channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
         self._last_received, self._seq, self._unacked = loop.time(), 0, {}
         self._applied = self._reported = m.Applied(seq=0)
-        self._partial_tasks = ()
+        self._partial_tasks, self._tunnel_sent = (), None
         self._welcomed.clear()
         loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
         helpers = [asyncio.ensure_future(loop) for loop in loops]
@@ -362,6 +371,9 @@ class Session:
                 if self._description_changed:
                     self._description_changed = False
                     await channel.send(m.to_body(m.DescriptionUpdate(description=self._describe())))
+                if self._tunnel is not None and self._tunnel is not self._tunnel_sent:
+                    self._tunnel_sent = self._tunnel
+                    await channel.send(m.to_body(self._tunnel))
                 await self._send_statuses(channel)
 
     async def _send_applied(self, channel: Channel) -> None:

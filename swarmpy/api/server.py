@@ -50,6 +50,7 @@ from swarmpy.api.resources.swarm import SwarmApi
 from swarmpy.api.resources.system import SystemApi, with_version_check
 from swarmpy.api.resources.tasks import TasksApi
 from swarmpy.api.resources.traffic import TrafficApi
+from swarmpy.api.resources.underlay import UnderlayApi
 from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.routes import Request, Router
@@ -222,6 +223,7 @@ class ApiServer:
             SecretsConfigsApi(context, "config"),
             StacksApi(context),
             GrantsApi(context),
+            UnderlayApi(context),
             ReleasesApi(context),
             ProgressApi(context),
             JobRunsApi(context),

@@ -12,6 +12,7 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.network.tunnels import TunnelReport, UnderlaySpec
 from swarmpy.model.objects import (
     Alert,
     Attachment,
@@ -84,6 +85,22 @@ class AddPools(Command, frozen=True, kw_only=True, tag="add-pools"):
     """POST /swarmpy/v1/address-pools: add ranges from which network subnets are allocated."""
 
     pools: tuple[str, ...]
+
+
+class UpdateUnderlay(Command, frozen=True, kw_only=True, tag="update-underlay"):
+    """POST /swarmpy/v1/underlay."""
+
+    spec: UnderlaySpec
+
+
+class RotateTunnelKeys(Command, frozen=True, kw_only=True, tag="rotate-tunnel-keys"):
+    """POST /swarmpy/v1/underlay/rotate-keys."""
+
+
+class ReportTunnels(Command, frozen=True, kw_only=True, tag="report-tunnels"):
+    """The latest reports of the connected nodes, by node ID. Only the leader sends it."""
+
+    reports: dict[str, TunnelReport]
 
 
 class UpdateGrants(Command, frozen=True, kw_only=True, tag="update-grants"):
@@ -579,7 +596,17 @@ UserCommand = UpdateApi | CreateUser | UpdateUser | RemoveUser
 
 CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
-ClusterCommand = InitCluster | UpdateCluster | ConfirmRotation | AddPools | UpdateGrants | CertificateCommand
+TunnelCommand = UpdateUnderlay | RotateTunnelKeys | ReportTunnels
+
+ClusterCommand = (
+    TunnelCommand
+    | InitCluster
+    | UpdateCluster
+    | ConfirmRotation
+    | AddPools
+    | UpdateGrants
+    | CertificateCommand
+)
 
 
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
@@ -709,6 +736,7 @@ AnyCommand = (
     | UpdateCluster
     | ConfirmRotation
     | AddPools
+    | TunnelCommand
     | CreateService
     | UpdateService
     | AutoscaleService

@@ -16,6 +16,7 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.tables import TableDelta
+from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.volumes import MarkParams
@@ -182,6 +183,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """Key that authenticates probes between nodes (pki/probe_key)."""
     disk_threshold: int = 0
     rotation: RotationStep | None = None
+    tunnel: TunnelConfig | None = None
 
 
 class Assignments(msgspec.Struct, frozen=True, kw_only=True, tag="assignments"):
@@ -254,7 +256,7 @@ class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
 
 
 class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
-    """Announces a change to the managers, the node's desired role, the heartbeat period or the CA."""
+    """Announces a change to the managers, the node's role, the heartbeat period, CA or tunnel."""
 
     node_role: str
     managers: tuple[ManagerPeer, ...]
@@ -265,6 +267,7 @@ class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     disk_threshold: int = 0
     """The percentage past which the node reports that a disk is filling; 0 for the default."""
     rotation: RotationStep | None = None
+    tunnel: TunnelConfig | None = None
 
 
 class LogsSubscribe(msgspec.Struct, frozen=True, kw_only=True, tag="logs-wanted"):
@@ -322,7 +325,7 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     removed: bool = False
 
 
-AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong | RunningTask
+AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong | RunningTask | TunnelReport
 LeaderMessage = (
     Welcome
     | Assignments

@@ -19,6 +19,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
+from swarmpy.model.network.tunnels import Tunnel, UnderlayChange, WireGuard
 from swarmpy.model.specs import (
     EndpointSpec,
     FileSpec,
@@ -189,6 +190,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     internal_ca: InternalCA | None = None
     api: ApiListener | None = None
     snapshots: SnapshotSettings | None = None
+    wireguard: WireGuard | None = None
+    underlay_change: UnderlayChange | None = None
 
     @property
     def view(self) -> SwarmSpec:
@@ -356,6 +359,7 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     """VXLAN endpoint address; "" means `status.address`."""
     ingress: tuple[str, ...] = ()
     """The node's addresses (CIDR) on the ingress network, which receive routing mesh replies."""
+    tunnel: Tunnel | None = None
 
     @property
     def view(self) -> NodeSpec:
@@ -375,7 +379,17 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     @property
     def vtep(self) -> str:
         """The address to which other nodes send VXLAN traffic for this node."""
+        return self.tunnel_address or self.plain_vtep
+
+    @property
+    def plain_vtep(self) -> str:
+        """The node's VXLAN address on the plain underlay."""
         return self.data_address or self.status.address
+
+    @property
+    def tunnel_address(self) -> str:
+        """The node's address in the WireGuard tunnel, or "" unless that carries the overlays."""
+        return self.tunnel.address if self.tunnel and self.tunnel.active else ""
 
 
 class UpdateStatus(StrictStruct, frozen=True, kw_only=True):

@@ -11,7 +11,7 @@ from swarmpy.node.dependencies import Interface
 
 DEFAULT_PORT = 2377
 """The default cluster management port."""
-INTERNAL_PREFIXES = ("docker", "br-", "veth", "lo", "gwi")
+INTERNAL_PREFIXES = ("docker", "br-", "veth", "lo", "gwi", "swarmpy-wg")
 """Name prefixes of Engine, routing mesh and loopback interfaces, which other hosts cannot reach. An uplink
 with such a name must be specified explicitly.
 """

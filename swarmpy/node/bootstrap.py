@@ -15,7 +15,8 @@ from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import encrypted_port
-from swarmpy.model.objects import Cluster, NodeDescription
+from swarmpy.model.network.tunnels import UnderlaySpec
+from swarmpy.model.objects import Cluster, Node, NodeDescription
 from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
 from swarmpy.node.record import MembershipRecord
@@ -29,6 +30,7 @@ from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.features import AUTO_AFFINITY, FEATURE_LEVEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -79,6 +81,22 @@ def _with_autolock(created: Cluster, entropy: Entropy) -> Cluster:
     spec = compact_json({**json.loads(created.spec), "EncryptionConfig": {"AutoLockManagers": True}})
     unlock_key = make_unlock_key(entropy.token)
     return replace(created, spec=spec, unlock_key=unlock_key)
+
+
+def with_underlay(created: NewCluster, request: InitRequest, description: NodeDescription) -> NewCluster:
+    """Return the cluster with the requested underlay, clear of its first node's routes. Raises
+    InvalidArgument.
+    """
+    if request.underlay == UnderlaySpec():
+        return created
+    from swarmpy.plan.tunnels.admission import new_settings
+
+    state = ClusterState(cluster=created.cluster).with_changes(
+        [Put(Node(id=created.node_id, description=description))]
+    )
+    settings = new_settings(state, request.underlay)
+    wireguard = settings and replace(settings, active=True)
+    return NewCluster(created.node_id, replace(created.cluster, wireguard=wireguard), created.identity)
 
 
 async def first_description(sockets: Sockets, hostname: str) -> NodeDescription:

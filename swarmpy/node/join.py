@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
+from swarmpy.model.codec import decode_lenient
+from swarmpy.model.network.tunnels import WireGuard
 from swarmpy.node import addresses, preflight
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.record import MembershipRecord
@@ -29,7 +31,7 @@ async def request_admission(
     The last result is the unlock key, which only a manager of a cluster with autolock gets.
 
     Raises PkiError, TransportError, RemoteError with the leader's message, or FailedPrecondition if the state
-    directory is not writable.
+    directory is not writable or this node cannot run the cluster's tunnel.
     """
     interfaces = deps.interfaces
     listening = addresses.resolve_listen(request.listen_address, interfaces)
@@ -48,7 +50,13 @@ async def request_admission(
         "feature_level": FEATURE_LEVEL,
         "unfit": await preflight.manager_blocker(deps, addresses.join(*listening)),
     }
-    reply = await _call_leader(deps, remote, bundle, body)
+    try:
+        reply = await _call_leader(deps, remote, bundle, body)
+    except RemoteError as error:
+        if "wireguard" not in error.data:
+            raise
+        await preflight.check_tunnel(deps, decode_lenient(WireGuard, error.data["wireguard"]))
+        reply = await _call_leader(deps, remote, bundle, {**body, "wireguard": True})
     identity = NodeIdentity(str(reply["certificate"]).encode(), key, str(reply["root"]).encode())
     identity.check(deps.clock.now())
     advertised = explicit or (str(reply["address"]), listening[1])

@@ -18,6 +18,7 @@ from swarmpy.model.errors import (
     Unavailable,
     error_from_name,
 )
+from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import StandaloneContainer
 from swarmpy.model.streams.traffic import Versions
 from swarmpy.node import addresses, bootstrap, preflight, reconnect, record, restore
@@ -189,6 +190,8 @@ class Node:
             engine_info = await self._check_engine()
             description = await bootstrap.first_description(self._deps.sockets, _hostname(engine_info))
             created = bootstrap.cluster(self._deps.clock, self._deps.entropy, request)
+            created = bootstrap.with_underlay(created, request, description)
+            await preflight.check_tunnel(self._deps, created.cluster.wireguard)
             membership = MembershipRecord(
                 node_id=created.node_id,
                 cluster_id=created.cluster.id,
@@ -243,6 +246,7 @@ class Node:
             engine_info = await self._check_engine()
             restored = await restore.prepare(self._deps, request, _hostname(engine_info))
             membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
+            await preflight.check_tunnel(self._deps, require_cluster(restored.state).wireguard)
             await preflight.check_disk(self._deps)
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
@@ -496,6 +500,8 @@ class Node:
             raise Unavailable("--force-new-cluster must be run on a manager of the cluster to recover")
         if request.auto_lock and not (self._keyring and self._keyring.autolock):
             raise InvalidArgument(FORCE_WITH_AUTOLOCK)
+        if request.underlay != UnderlaySpec():
+            raise InvalidArgument("--force-new-cluster keeps the cluster's underlay: omit its flags")
         try:
             await self._member.force_new_cluster()
         except (OSError, ValueError, RaftError) as error:

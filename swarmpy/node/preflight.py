@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.network.tunnels import WireGuard
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.pki.encryption import KEY_FILE
-from swarmpy.ports import TransportError
+from swarmpy.ports import NetworkError, TransportError
 
 PROBE_FILE = "trial"
 MIN_FREE_MB = 64
@@ -33,6 +34,15 @@ async def check_disk(deps: NodeDependencies) -> None:
             f"cannot write to the state directory ({error.strerror or error}): make sure that it is "
             "writable and has free space, then try again"
         ) from error
+
+
+async def check_tunnel(deps: NodeDependencies, settings: WireGuard | None) -> None:
+    """Check that this node can run the cluster's tunnel, if there is one. Raises FailedPrecondition."""
+    if settings is not None and deps.network.tunnels is not None:
+        try:
+            await deps.network.tunnels().check(settings)
+        except NetworkError as error:
+            raise FailedPrecondition(f"this node cannot use the WireGuard underlay: {error}") from None
 
 
 async def manager_blocker(deps: NodeDependencies, listen: str) -> str:

@@ -67,6 +67,7 @@ ROUTINE_COMMANDS = (
     c.AdvanceRestores,
     c.ReportRestore,
     c.ReportSurvey,
+    c.ReportTunnels,
     c.ExpireImages,
     c.AutoscaleService,
     c.DecideCanary,

@@ -75,6 +75,7 @@ USERS = Feature("users and the API listener", 2)
 SNAPSHOTS = Feature("snapshots", 2)
 RELEASES = Feature("stack releases", 2)
 DISKS = Feature("disk thresholds and log defaults", 2)
+TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
 
 LABEL_FEATURES = {

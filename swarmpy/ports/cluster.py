@@ -12,6 +12,7 @@ import msgspec
 
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus
+from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Attachment, Node, StandaloneContainer, Task
 from swarmpy.model.streams.traffic import Traffic, Versions
 from swarmpy.model.streams.usage import Usage
@@ -146,6 +147,7 @@ class InitRequest:
     auto_lock: bool = False
     availability: str = "active"
     spec: str = "{}"
+    underlay: UnderlaySpec = field(default_factory=UnderlaySpec)
 
 
 @dataclass(frozen=True, slots=True)

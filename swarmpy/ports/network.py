@@ -27,6 +27,7 @@ from swarmpy.model.network.dataplane import (
     VethPort,
 )
 from swarmpy.ports.routes import ProxyHost
+from swarmpy.ports.tunnels import Tunnels
 
 
 class NetworkError(Exception):
@@ -312,3 +313,7 @@ class NetworkPorts:
     prober: Prober
     path_prober: PathProber
     proxy: ProxyHost | None = None
+    tunnels: Callable[[], Tunnels] | None = None
+    """Imports the adapter, so call it only on a node that has or had a tunnel."""
+    has_tunnel: Callable[[], bool] = bool
+    """Returns whether the tunnel's device exists."""

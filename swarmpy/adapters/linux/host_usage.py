@@ -21,6 +21,7 @@ from pathlib import Path
 from swarmpy.adapters.linux import netlink, routes
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
+from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.ports import HostSocket
 
 MIN_EPHEMERAL_AGE = 60.0
@@ -70,7 +71,7 @@ class SocketScanner:
 
 
 def read_network() -> tuple[list[HostAddress], list[HostRoute]]:
-    """Return the addresses and the routes of all tables, except the routing mesh's. Raises OSError."""
+    """Return the addresses and the routes of all tables, except swarmpy's own. Raises OSError."""
 
     @cache
     def name(link: int) -> str:
@@ -87,8 +88,8 @@ def read_network() -> tuple[list[HostAddress], list[HostRoute]]:
         if route.destination
     ]
     return (
-        [item for item in addresses if item.interface not in ("", MESH_LINK)],
-        [item for item in subnets if item.interface != MESH_LINK],
+        [item for item in addresses if item.interface not in ("", MESH_LINK, DEVICE)],
+        [item for item in subnets if item.interface not in (MESH_LINK, DEVICE)],
     )
 
 

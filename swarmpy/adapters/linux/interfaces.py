@@ -25,6 +25,14 @@ def has_address(address: str) -> bool:
     return True
 
 
+def has_interface(name: str) -> bool:
+    """Return whether this host has a link with that name."""
+    try:
+        return bool(socket.if_nametoindex(name))
+    except OSError:
+        return False
+
+
 def source_address_for(host: str) -> str:
     """Return the source address used to reach `host`, or "" if there is no route. Sends no packets."""
     try:

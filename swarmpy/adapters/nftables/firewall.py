@@ -13,7 +13,7 @@ detection.
   namespace, which does not match. So no process, even a privileged one, can send VXLAN to members as this
   node.
 - `crossing`: filters packets that containers or other hosts send to members through this node, possibly
-  masqueraded as it.
+  masqueraded as it. What a manager relays within the WireGuard tunnel is filtered by its receiver.
 
 The port for encrypted networks accepts only packets that IPsec decrypted, and sends only packets that it will
 encrypt. No cleartext leaves even if the IPsec policies are flushed.
@@ -30,6 +30,7 @@ from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, worker_thread
 from swarmpy.adapters.nftables.balancer_rules import validated
 from swarmpy.adapters.nftables.monitor import ObservationCache
+from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.ports import FirewallTable, NetworkError
 
 logger = logging.getLogger(__name__)
@@ -120,6 +121,7 @@ def render_rules(table: FirewallTable) -> str:
         f" {vxlan} meta skuid >= 0 ip daddr @members4 drop;"
         f" {vxlan} meta skuid >= 0 ip6 daddr @members6 drop; }}",
         f" chain crossing {{ type filter hook forward priority {_RAW_PRIORITY};"
+        f' iifname "{DEVICE}" oifname "{DEVICE}" accept;'
         f" {vxlan} ip daddr @members4 goto peers; {vxlan} ip6 daddr @members6 goto peers; }}",
         "}", "",
     ])  # fmt: skip

@@ -94,6 +94,8 @@ async def clear_dataplane(ports: NetworkPorts) -> None:
         if await _try_clear(ports.overlay.clear):
             await _try_clear(ports.firewall.clear)
             await _try_clear(ports.ipsec.clear)
+            if ports.tunnels is not None and ports.has_tunnel():
+                await _try_clear(ports.tunnels().clear)
             return
         await asyncio.sleep(CLEAR_RETRY_INTERVAL)
     logger.warning(

@@ -83,6 +83,7 @@ class NetworkReconciler:
             on_ready,
             on_applied,
         )
+        self.tunnel_address = ""
         self.tables: dict[str, NetworkTable] = {}
         self._received: dict[str, NetworkTable] = {}
         """The tables as the leader sent them. They differ from `tables` only after a restore."""
@@ -309,7 +310,7 @@ class NetworkReconciler:
 
     def local_address(self) -> str:
         """Return this node's VTEP address as other nodes know it."""
-        return local_tables.local_vtep(self.tables, self._node_id) or self._address
+        return local_tables.local_vtep(self.tables, self._node_id) or self.tunnel_address or self._address
 
     async def _reconcile(self) -> bool:
         """Plan and apply actions, and return whether all succeeded.

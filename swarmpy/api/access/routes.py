@@ -97,6 +97,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET ~/doctor", "GET|POST ~/receivers", "DELETE ~/receivers/{id}", "POST ~/receivers/{id}/test",
         "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
+        "GET|POST ~/underlay", "POST ~/underlay/rotate-keys",
         "GET|POST ~/snapshots", "GET ~/snapshots/{id}", "GET|POST|DELETE ~/snapshot-settings",
         "POST ~/restore/snapshot", "GET ~/restores", "POST|DELETE ~/volumes/{id}/restore",
         "POST ~/images/push",  # it takes any image from the manager's Engine

@@ -12,6 +12,7 @@ from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, Route, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.ca import prepare_rotation, take_request
 from swarmpy.model.commands import UpdateCluster
+from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
 from swarmpy.pki import ca, tokens
@@ -43,6 +44,7 @@ class _InitBody(msgspec.Struct, frozen=True, rename="pascal"):
     auto_lock_managers: bool = False
     availability: str = ""
     spec: dict[str, object] = {}
+    underlay: UnderlaySpec = UnderlaySpec()
 
 
 class _JoinBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -104,6 +106,7 @@ class SwarmApi:
             auto_lock=params.auto_lock_managers or view.encryption_config.auto_lock_managers,
             availability=_availability(params.availability),
             spec=text,
+            underlay=params.underlay,
         )
         with plain_errors():
             return render.json_response(await shielded(self._context.local.init(init_request)))

@@ -29,6 +29,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
@@ -74,6 +75,9 @@ class Dispatcher:
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
+        self._tunnel_configs: tuple[object, object, dict[str, TunnelConfig | None]] = None, None, {}
+        self._tunnel_task: asyncio.Task[None] | None = None
+        self._tunnel_reported = asyncio.Event()
 
     @property
     def sessions(self) -> dict[str, Session]:
@@ -89,6 +93,8 @@ class Dispatcher:
         finally:
             sessions = list(self._sessions.values())
             self._sessions.clear()
+            if self._tunnel_task is not None:
+                self._tunnel_task.cancel()
             # Close concurrently, because any of the peers may be unresponsive.
             async with asyncio.TaskGroup() as group:
                 for session in sessions:
@@ -99,7 +105,8 @@ class Dispatcher:
         if before.networks is not after.networks or may_differ(before, after):  # which covers the cluster
             wake_all = True
         elif before.nodes is not after.nodes:
-            wake_all = self._current_managers(before) != self._current_managers(after)
+            has_tunnel = after.cluster is not None and after.cluster.wireguard is not None
+            wake_all = has_tunnel or self._current_managers(before) != self._current_managers(after)
         else:
             wake_all = False
         if wake_all:
@@ -216,10 +223,37 @@ class Dispatcher:
                 if self._drains:
                     for item in self._sessions.values():
                         item.dirty.set()
+            case TunnelReport():
+                session.tunnel = message
+                self._follow_tunnels()
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
                 await session.uncommitted.put(message)
+
+    def _follow_tunnels(self) -> None:
+        """Wake the loop for tunnels. The first report starts it, so other clusters never import it."""
+        from swarmpy.manager.dispatcher.tunnels import follow_tunnels
+
+        self._tunnel_reported.set()
+        if self._sessions and (self._tunnel_task is None or self._tunnel_task.done()):
+            loop = follow_tunnels(
+                self._sessions, self._state, self._submit, self._clock, self._tunnel_reported
+            )
+            self._tunnel_task = asyncio.create_task(loop, name="tunnels")
+
+    def _tunnel_config(self, state: ClusterState, node: Node | None) -> TunnelConfig | None:
+        """Return the node's tunnel configuration, cached until the cluster or any node changes."""
+        if node is None or node.tunnel is None:
+            return None
+        from swarmpy.plan.tunnels.config import build
+
+        cluster, nodes, configs = self._tunnel_configs
+        if cluster is not state.cluster or nodes is not state.nodes:
+            *_, configs = self._tunnel_configs = state.cluster, state.nodes, {}
+        if node.id not in configs:
+            configs[node.id] = build(state, node)
+        return configs[node.id]
 
     def _log_unreachable_peers(self, session: Session, reported: tuple[str, ...]) -> None:
         """Log changes in the peers that a node cannot reach, the only sign of a partition between two nodes.
@@ -312,6 +346,7 @@ class Dispatcher:
             probe_key=derive_probe_key(ca_rotation.authorities(state.cluster).key) if state.cluster else b"",
             rotation=cluster.rotation,
             disk_threshold=cluster.disk_threshold,
+            tunnel=cluster.tunnel,
         )
 
     def _cluster_message(self, state: ClusterState, node: Node | None) -> m.ClusterUpdate:
@@ -322,6 +357,7 @@ class Dispatcher:
             heartbeat_seconds=self._heartbeats.period / HEARTBEATS_PER_PERIOD,
             rotation=_rotation_step(state.cluster),
             disk_threshold=disks.threshold(state),
+            tunnel=self._tunnel_config(state, node),
         )
 
     async def _send_cluster(self, session: Session) -> bool:
@@ -335,6 +371,7 @@ class Dispatcher:
         message = self._cluster_message(state, node)
         if message != session.cluster:
             session.cluster = message
+            session.tunnel = session.tunnel if message.tunnel else None
             await session.send(message)
         return True
 

@@ -11,6 +11,7 @@ from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
 from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import template_view
 from swarmpy.plan.disks import settings as disks
@@ -91,6 +92,7 @@ class Session:
     networks: NetworkSync = field(default_factory=NetworkSync)
     unreachable_peers: tuple[str, ...] = ()
     """Addresses of the nodes that this node cannot reach. Used only for logging."""
+    tunnel: TunnelReport | None = None
     send_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     claim: m.Claim | None = None
     last_ping: int = 0

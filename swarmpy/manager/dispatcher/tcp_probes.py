@@ -66,7 +66,8 @@ class TcpProber:
 
     async def is_host_up(self, node: Node, *, timeout: float) -> bool:
         """Return whether a host answers at the node's address within `timeout` seconds. Commits nothing."""
-        return await self._transport.tcp_probe(node.status.address, node.listen_port, timeout=timeout)
+        address = node.tunnel_address or node.status.address  # which may be that of a NAT router
+        return await self._transport.tcp_probe(address, node.listen_port, timeout=timeout)
 
     async def _probe(self, node_id: str) -> None:
         await self._rate_limit.acquire()

@@ -46,6 +46,7 @@ class CertificateService:
             )
             if role == "manager" and (unfit_reason := _string_field(body, "unfit", "")):
                 raise RemoteError("FailedPrecondition", unfit_reason)
+            _require_tunnel(cluster, body)
             node_id = _node_id(cluster, role, _string_field(body, "csr"))
             certificate = self._issue(cluster, _string_field(body, "csr"), node_id, role)
         except PkiError as error:
@@ -139,6 +140,16 @@ def _string_field(body: Body, key: str, default: str | None = None) -> str:
     if not isinstance(value, str):
         raise RemoteError("InvalidArgument", f"{key} must be a string")
     return value
+
+
+def _require_tunnel(cluster: Cluster, body: Body) -> None:
+    """Send a node the tunnel's settings, so that it can check itself and ask again. An older one fails."""
+    if cluster.wireguard is not None and body.get("wireguard") is not True:
+        raise RemoteError(
+            "FailedPrecondition",
+            "this cluster uses WireGuard, which needs swarmpy 0.3.0 or later: upgrade this node",
+            {"wireguard": m.to_body(cluster.wireguard)},
+        )
 
 
 def _parse_data_address(address: str) -> str:

@@ -136,6 +136,7 @@ RULES: dict[type[c.Command], Rule] = {
     **dict.fromkeys((c.RecordImage, c.RecordPlatforms, c.UntagImage), _own_image_name),
     c.StartRelease: _own_release,
     **dict.fromkeys((c.InitCluster, c.UpdateCluster, c.ConfirmRotation, c.AddPools), admin_only),
+    **dict.fromkeys((c.UpdateUnderlay, c.RotateTunnelKeys, c.ReportTunnels), admin_only),
     **dict.fromkeys((c.UpdateAcme, c.CreateInternalCA, c.RecordCertificate), admin_only),
     **dict.fromkeys((c.CreateUser, c.UpdateUser, c.RemoveUser, c.UpdateApi, c.UpdateGrants), admin_only),
     **dict.fromkeys((c.UpdateNode, c.RemoveNode, c.JoinNode, c.RenewCertificate, c.SetRole), admin_only),

@@ -108,6 +108,10 @@ def _admit_cluster(
             return grants.update(state, command)
         case c.AddPools():
             return cluster.add_pools(now, state, command)
+        case c.UpdateUnderlay() | c.RotateTunnelKeys() | c.ReportTunnels():
+            from swarmpy.plan.tunnels import admission as tunnels
+
+            return tunnels.admit(now, state, cluster.require_cluster(state), command)
         case c.ConfirmRotation():
             return ca_rotation.confirm(now, state, command)
         case c.ConfigureSnapshots() | c.StartSnapshot() | c.RecordSnapshot():

@@ -58,6 +58,10 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
+    if command.cluster.wireguard is not None:
+        from swarmpy.plan.tunnels.admission import with_tunnel
+
+        node = with_tunnel(state, command.cluster.wireguard, node)
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
     created = disks.admit(state, command.cluster)

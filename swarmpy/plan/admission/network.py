@@ -302,6 +302,8 @@ def _hostnames_by_address(state: ClusterState) -> dict[str, str]:
 def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -> tuple[Subnet, ...]:
     """Allocate a new network's subnets."""
     networks = [subnet.subnet for network in state.networks for subnet in network.subnets]
+    if state.cluster and state.cluster.wireguard:
+        networks.append(state.cluster.wireguard.subnet)
     hostnames = _hostnames_by_address(state)
     taken = [*networks, *hostnames]
     subnets: list[Subnet] = []

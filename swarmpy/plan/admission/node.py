@@ -60,6 +60,10 @@ def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change]
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
+    if cluster.wireguard is not None:
+        from swarmpy.plan.tunnels.admission import with_tunnel
+
+        node = with_tunnel(state, cluster.wireguard, node)
     ca_rotation.check_join(cluster, node)
     if command.role is Role.MANAGER:
         features.check_manager(state, node)
@@ -70,6 +74,8 @@ def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change]
 
 def _check_underlay(state: ClusterState, node_id: str, address: str) -> None:
     """Require the same underlay IP version as on the other nodes: a VXLAN device supports only one."""
+    if state.cluster and state.cluster.wireguard and state.cluster.wireguard.active:
+        return  # VXLAN uses the tunnel's addresses
     own_address = pools.canonical(address)
     # Filter on the text first: parsing thousands of addresses takes tens of milliseconds.
     mismatched = [

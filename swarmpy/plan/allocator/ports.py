@@ -95,6 +95,8 @@ def reserved_ports(state: ClusterState) -> dict[tuple[str, int], str]:
     if state.cluster is not None:
         ports["udp", state.cluster.data_path_port] = "overlay networks"
         ports["udp", encrypted_port(state.cluster.data_path_port)] = "encrypted networks"
+        if state.cluster.wireguard is not None:
+            ports["udp", state.cluster.wireguard.port] = "WireGuard"
         if state.cluster.api is not None and state.cluster.api.port:
             ports["tcp", state.cluster.api.port] = "the API listener"
     for node in state.nodes:

@@ -21,6 +21,7 @@ from swarmpy.model.network.tables import (
     ServiceEntry,
     derive_mac,
 )
+from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
@@ -51,7 +52,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
     spec = network.view
     tasks = [task for _, task in sorted((state.task_map_in(network.id) or {}).items()) if has_container(task)]
     nodes = member_nodes(state, network, tasks)
-    mtu = _network_mtu(network, nodes)
+    mtu = _network_mtu(network, nodes, _tunnel_mtu(state, nodes))
     ipv6 = not spec.ingress or mtu >= MIN_IPV6_MTU
     ingress = _ingress_nodes(network, nodes, ipv6=ipv6) if spec.ingress else ()
     ring = state.cluster.network_keys if state.cluster and spec.encrypted else KeyRing()
@@ -89,6 +90,8 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
 
     A table's other inputs are not checked here: the network's spec, tasks, standalone containers and keys.
     """
+    if old.cluster and new.cluster and old.cluster.wireguard != new.cluster.wireguard:
+        return {network.id for network in new.networks}
     network_ids: set[str] = set()
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
@@ -151,11 +154,20 @@ def member_nodes(state: ClusterState, network: Network, tasks: Iterable[Task]) -
     return [node for node in (state.nodes.get(item) for item in sorted(ids)) if node is not None]
 
 
-def _network_mtu(network: Network, nodes: list[Node]) -> int:
+def _tunnel_mtu(state: ClusterState, nodes: list[Node]) -> int:
+    """Return the MTU of the tunnel between `nodes`, or 0 on the plain underlay."""
+    settings = state.cluster.wireguard if state.cluster else None
+    if settings is None or not settings.active:
+        return 0
+    measured = (node.tunnel.mtu for node in nodes if node.tunnel and node.tunnel.mtu)
+    return settings.mtu or min(measured, default=DEFAULT_TUNNEL_MTU)
+
+
+def _network_mtu(network: Network, nodes: list[Node], tunnel_mtu: int) -> int:
     """Return the network-wide MTU, based on the smallest link MTU of its nodes. See MIN_IPV6_MTU."""
     spec = network.view
     reported = (node.description.mtu for node in nodes if node.description.mtu >= MIN_IPV6_MTU)
-    underlay = spec.underlay_mtu or min(reported, default=DEFAULT_MTU)
+    underlay = spec.underlay_mtu or tunnel_mtu or min(reported, default=DEFAULT_MTU)
     version = 6 if any(":" in node.vtep for node in nodes) else 4
     if spec.encrypted:
         underlay -= ESP_OVERHEAD + underlay % ESP_ALIGNMENT

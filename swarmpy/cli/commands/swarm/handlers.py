@@ -7,7 +7,7 @@ from typing import Any
 
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
-from swarmpy.cli.commands.swarm import acme, listener
+from swarmpy.cli.commands.swarm import acme, listener, underlay
 from swarmpy.cli.commands.swarm.disks import apply_disk_settings
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
@@ -85,11 +85,14 @@ def init(parsed: ParsedArgs) -> int:
         "Availability": availability,
         "Spec": spec,
     }
+    if underlay_spec := underlay.read_spec(parsed):
+        body["Underlay"] = underlay_spec
     client = connect_or_start_daemon(parsed)
     try:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
         return report_interrupted("create the cluster")
+    underlay.confirm_created(client, parsed)
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
@@ -213,13 +216,19 @@ def update(parsed: ParsedArgs) -> int:
 
         echo(command_help(command, parsed.path))
         return 0
-    client = Client(parsed.host)
-    if acme_settings := acme.read_settings(parsed):
+    client, acme_settings = Client(parsed.host), acme.read_settings(parsed)
+    underlay.apply(client, parsed)  # first, because it is the most likely to be refused
+    if acme_settings:
         client.call("POST", acme.PATH, acme_settings)
     pools = parsed.get_list("default-addr-pool-add")
     if pools:
         client.call("POST", "/swarmpy/v1/address-pools", {"Add": pools})
-    if parsed.given <= {"default-addr-pool-add", *acme.FLAG_NAMES, *listener.FLAG_NAMES}:
+    if parsed.given <= {
+        "default-addr-pool-add",
+        *acme.FLAG_NAMES,
+        *listener.FLAG_NAMES,
+        *underlay.FLAG_NAMES,
+    }:
         listener.apply(client, parsed)
         echo("Swarm updated.")
         return 0

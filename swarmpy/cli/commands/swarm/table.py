@@ -96,6 +96,16 @@ API_PORT = Flag(
     FlagType("port", _parse_api_port),
     'TCP port on which the managers serve the API to users, or "none" (swarmpy extension)',
 )
+UNDERLAY_FLAGS = (
+    Flag(
+        "underlay",
+        choice("plain", "wireguard"),
+        'What carries overlay traffic between nodes ("plain", "wireguard"; swarmpy extension)',
+    ),
+    Flag("wireguard-mtu", UINT32, "MTU of the tunnel, or 0 to follow the paths (swarmpy extension)"),
+    Flag("wireguard-port", UINT32, "UDP port of the tunnel, 51820 unless given (swarmpy extension)"),
+    Flag("wireguard-subnet", STRING, "IPv4 subnet for the tunnel's own addresses (swarmpy extension)"),
+)
 ADDRESS_FLAGS = (
     Flag("advertise-addr", STRING, 'Advertised address (format: "<ip|interface>[:port]")'),
     Flag(
@@ -118,6 +128,7 @@ GROUP = CommandGroup(
                 *ADDRESS_FLAGS,
                 *SPEC_FLAGS,
                 *ACME_FLAGS,
+                *UNDERLAY_FLAGS,
                 API_PORT,
                 AUTOLOCK,
                 AVAILABILITY,
@@ -176,6 +187,7 @@ GROUP = CommandGroup(
             flags=(
                 *SPEC_FLAGS,
                 *ACME_FLAGS,
+                *UNDERLAY_FLAGS,
                 API_PORT,
                 Flag(
                     "api-rotate-root",
@@ -203,6 +215,7 @@ GROUP = CommandGroup(
                     UINT,
                     "Number of releases to keep of each stack (swarmpy extension)",
                 ),
+                Flag("wireguard-rotate-keys", BOOL, "Replace every node's tunnel key (swarmpy extension)"),
                 Flag(
                     "volume-affinity",
                     choice("auto", "preferred", "required", "none"),

@@ -1,0 +1,88 @@
+"""Starts the tunnel's reconciler on a node that has a tunnel, so that other nodes never import it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from swarmpy.agent import journal
+from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.supervision import supervise
+from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelConfig, TunnelReport
+from swarmpy.ports import Body, Channel, Clock, Disk, Entropy, StreamHandler
+
+if TYPE_CHECKING:
+    from swarmpy.agent.network.tunnels import TunnelReconciler
+
+
+class TunnelSupervisor:
+    """Owns the node's `TunnelReconciler`, if it has one."""
+
+    def __init__(
+        self,
+        network: NetworkReconciler,
+        disk: Disk,
+        clock: Clock,
+        entropy: Entropy,
+        on_report: Callable[[TunnelReport | None], None],
+    ) -> None:
+        self._network, self._disk, self._arguments = network, disk, (disk, clock, entropy, on_report)
+        self._reconciler: TunnelReconciler | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._persists_keys = True
+
+    def _open(self) -> TunnelReconciler | None:
+        if self._reconciler is None and (make_port := self._network.ports.tunnels) is not None:
+            from swarmpy.agent.network.tunnels import TunnelReconciler
+
+            self._reconciler = TunnelReconciler(make_port(), *self._arguments)
+            self._reconciler.persists_keys = self._persists_keys
+        return self._reconciler
+
+    async def restore(self) -> None:
+        """Resume the tunnel of an earlier run. Raises OSError."""
+        is_saved = self._network.ports.tunnels is not None and self._disk.exists(journal.TUNNEL_FILE)
+        if (is_saved or self._network.ports.has_tunnel()) and (reconciler := self._open()):
+            await reconciler.restore()
+            if reconciler.config is not None:  # otherwise the device stays until the leader has spoken
+                self.update(reconciler.config)
+
+    def update(self, config: TunnelConfig | None) -> None:
+        """Take the leader's configuration; None removes the tunnel."""
+        if (reconciler := self._open() if config else self._reconciler) is None:
+            return
+        reconciler.update(config)
+        self._network.tunnel_address = config.address if config and config.settings.active else ""
+        self._task = self._task or asyncio.create_task(supervise(reconciler.run), name="tunnel")
+
+    def persist_keys(self, persist: bool) -> None:
+        """Set whether the private keys are saved."""
+        self._persists_keys = persist
+        if self._reconciler is not None:
+            self._reconciler.persists_keys = persist
+
+    def handlers(self) -> dict[str, StreamHandler]:
+        """Return the handlers by stream kind."""
+
+        async def serve(channel: Channel, _params: Body) -> None:
+            await channel.recv()
+            report = self._reconciler.detailed_report() if self._reconciler else TunnelReport()
+            await channel.send(msgspec.to_builtins(report))
+
+        return {REPORT_STREAM: serve}
+
+    async def stop(self) -> None:
+        """Stop reconciling, and leave the tunnel in place."""
+        if (task := self._task) is not None:
+            self._task = None
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def wipe(self) -> None:
+        """Stop reconciling, and remove the tunnel."""
+        await self.stop()
+        if self._reconciler is not None:
+            await self._reconciler.remove()

@@ -1,0 +1,72 @@
+"""The `--underlay` and `--wireguard-*` flags of `init` and `swarm update`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+from swarmpy.cli.format.output import warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
+
+PATH = "/swarmpy/v1/underlay"
+_FIELDS = {"underlay": "Mode", "wireguard-port": "Port", "wireguard-subnet": "Subnet", "wireguard-mtu": "MTU"}
+FLAG_NAMES = frozenset({*_FIELDS, "wireguard-rotate-keys"})
+POLL_INTERVAL = 0.5
+SWITCH_TIMEOUT, ROTATION_TIMEOUT = 120.0, 30.0
+"""Seconds to wait. The leader ends the check of a switch well before that."""
+
+
+def read_spec(parsed: ParsedArgs) -> dict[str, Any]:
+    """Return the given flags as a request body."""
+    return {field: parsed.values[flag] for flag, field in _FIELDS.items() if parsed.has(flag)}
+
+
+def confirm_created(client: Client, parsed: ParsedArgs) -> None:
+    """Raise CommandError unless `init` has set the requested underlay. An older daemon ignores the field."""
+    if parsed.get_str("underlay") == "wireguard" and client.get(PATH)["Mode"] != "wireguard":
+        raise CommandError(
+            "the cluster does not use WireGuard: run 'swarmpy swarm update --underlay wireguard'"
+        )
+
+
+def apply(client: Client, parsed: ParsedArgs) -> None:
+    """Send the flags that were given, and wait until they have taken effect. Raises CommandError."""
+    if (spec := read_spec(parsed)) and (change := client.call("POST", PATH, spec)["Change"]):
+        _await_switch(client, change["Target"])
+    if parsed.get_bool("wireguard-rotate-keys"):
+        client.call("POST", f"{PATH}/rotate-keys")
+        status = _poll(client, lambda status: not _rotating(status), ROTATION_TIMEOUT)
+        if pending := _rotating(status):
+            raise CommandError(
+                f"these nodes still have their old keys: {', '.join(pending)}. Each replaces its key when it "
+                "reconnects; to cut one off now, run 'swarmpy node rm --force'"
+            )
+
+
+def _await_switch(client: Client, target: str) -> None:
+    warn(f"Checking the path between every two nodes for the underlay {target}...")
+    status = _poll(client, lambda one: not one["Change"] or bool(one["Change"]["Errors"]), SWITCH_TIMEOUT)
+    if status["Mode"] != target:
+        errors = (status["Change"] or {}).get("Errors")
+        if not errors:
+            raise CommandError("the check has not ended: run the command again to wait for it")
+        raise CommandError(f"the underlay was not changed: {'; '.join(errors)}")
+    warn(
+        "All paths work. Traffic between nodes pauses briefly while each node switches. No task is "
+        "restarted, and running tasks keep their MTU."
+    )
+
+
+def _rotating(status: dict[str, Any]) -> list[str]:
+    return sorted(node["Hostname"] for node in status["Nodes"] if node["Rotating"])
+
+
+def _poll(client: Client, is_done: Callable[[dict[str, Any]], bool], timeout: float) -> dict[str, Any]:
+    deadline = time.monotonic() + timeout
+    while True:
+        status: dict[str, Any] = client.get(PATH)
+        if is_done(status) or time.monotonic() > deadline:
+            return status
+        time.sleep(POLL_INTERVAL)
