@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.objects import VolumeUser
+from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
 
 TAG = "swarmpy"
@@ -77,6 +78,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     cluster_id: str
     taken_at: int
+    started_at: int = 0
+    """The time by which users know it. `taken_at` is when it ended."""
     swarmpy_version: str = ""
     cluster: SavedCluster | None = None
     volumes: tuple[SavedVolume, ...] = ()
@@ -94,4 +97,4 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         uses = (f"uses={key[:SHORT_ID_LENGTH]}" for key in self.restic_ids)
         sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
         summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
-        return (*tags_of(MANIFEST, self.id), *summary, *uses)
+        return (*tags_of(MANIFEST, self.id), *summary, f"started={self.started_at // SECOND}", *uses)

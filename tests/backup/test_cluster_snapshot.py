@@ -51,7 +51,13 @@ async def test_state_and_images_in_use_return(tmp_path):
         ids, errors = await save_cluster(restic, repository, state, store, now=day * DAY, **options)
         assert [error.split()[1] for error in errors] == ["lost"]
         saved = SavedCluster(restic_ids=ids, snapshot_id=str(day), taken_at=day * DAY)
-        manifest = Manifest(id=str(day), cluster_id=cluster_id, taken_at=day * DAY, cluster=saved)
+        manifest = Manifest(
+            id=str(day),
+            cluster_id=cluster_id,
+            taken_at=day * DAY,
+            started_at=day * DAY - 60 * SECOND,
+            cluster=saved,
+        )
         await write_manifest(restic, repository, manifest)
         return saved
 
@@ -65,7 +71,8 @@ async def test_state_and_images_in_use_return(tmp_path):
         assert {name.replace("/", ":") for name in tar.getnames()} == empty.digests()
 
     assert (await find_manifest(restic, repository, "", 2 * DAY - SECOND)).id == "1"
-    with pytest.raises(NotFound, match="the first is from 1970-01-02T00:00:00Z"):
+    assert (await find_manifest(restic, repository, "", 2 * DAY - 60 * SECOND)).id == "2"
+    with pytest.raises(NotFound, match="the first ended at 1970-01-02T00:00:00Z"):
         await find_manifest(restic, repository, "c", SECOND)
     await save(3, "other")
     with pytest.raises(InvalidArgument, match="choose one with --cluster"):

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarmpy.api.render import Json, timestamp
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.snapshots import schedule, status
 from swarmpy.state.snapshot import ClusterState
 
@@ -87,8 +88,8 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
         return next((int(text) for text in manifest.values(name) if text.isdecimal() and len(text) < 19), 0)
 
     return Snapshot(
-        id=key, state="complete" if "complete" in manifest.tags else "partial", started_at=manifest.time,
-        restic_id=manifest.id, stored=number("volumes"), size=number("size"),
+        id=key, state="complete" if "complete" in manifest.tags else "partial", restic_id=manifest.id,
+        started_at=number("started") * SECOND or manifest.time, stored=number("volumes"), size=number("size"),
     )  # fmt: skip
 
 

@@ -12,6 +12,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Repository, Volume
 from swarmpy.model.snapshots import Manifest, host_of
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.plan.volumes.moves import next_tasks
 from swarmpy.plan.volumes.restores import restore_of
@@ -37,7 +38,8 @@ def short_time(at: int) -> str:
 
 
 async def find_manifest(restic: Restic, repository: Repository, cluster_id: str, at: int | None) -> Manifest:
-    """Return the latest snapshot of a cluster, or of the only one, up to the time `at` (ns).
+    """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
+    One that began in that very second counts too, because listings show that time.
 
     Raises ClusterError or ResticError.
     """
@@ -51,9 +53,11 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
         raise InvalidArgument(
             f"the repository has snapshots of cluster {clusters}: choose one with --cluster"
         )
-    earlier = [item for item in own if at is None or item.time <= at]
+    earlier = [
+        item for item in own if at is None or item.time <= at or f"started={at // SECOND}" in item.tags
+    ]
     if not earlier:
-        raise NotFound(f"no snapshot is that old: the first is from {short_time(own[0].time)}")
+        raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
     return await read_manifest(restic, repository, earlier[-1].id)
 
 

@@ -72,6 +72,7 @@ def conclude(
         id=run.id,
         cluster_id=state.cluster.id,
         taken_at=max(now, previous.taken_at + SECOND if previous else 0),  # even if the clock was set back
+        started_at=run.started_at,
         swarmpy_version=__version__,
         cluster=cluster,
         volumes=tuple(entry for _, entry in sorted(entries.items())),

@@ -85,7 +85,7 @@ def plan(now: int, state: ClusterState) -> Plan:
             unplaced.append(volume)
         elif (retried := _retried(now, state, volume)) is not None:
             changes.append(Put(replace(volume, restore=retried), "its restore starts again"))
-    if not changes:
+    if not changes and any(node.status.state is NodeState.READY for node in state.nodes):
         targets = Targets(state)
         for group in sorted(groups(unplaced), key=targets.priority):
             changes += (

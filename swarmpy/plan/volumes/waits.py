@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
@@ -53,7 +54,8 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     exists, node = node_id in state.nodes, node_name(state, node_id)
     others = [item for item in state.volumes_named(names[0]) if item.node_id != node_id and not item.users]
     remedies = ["start the node"] if exists else []
-    if state.cluster is not None and state.cluster.snapshots is not None:
+    settings = state.cluster.snapshots if state.cluster else None
+    if settings is not None and not any(fnmatchcase(names[0], pattern) for pattern in settings.exclude):
         remedies.append(f"restore the last snapshot with 'swarmpy snapshot restore --from {node} {names[0]}'")
     if others:
         older = node_name(state, max(others, key=lambda item: (item.updated_at, item.id)).node_id)

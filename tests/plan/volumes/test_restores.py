@@ -359,3 +359,18 @@ def test_copy_from_before_a_recovery_is_not_taken_for_that_of_the_new_machine(cl
     manifest = replace(cluster.manifest, volumes=(*cluster.manifest.volumes, newer))
     assert sources.choose_entry(cluster.state, manifest, "data", source="w1") == newer
     assert sources.choose_entry(cluster.state, manifest, "data", source="node-w1").node_id == "node-w1"
+
+
+def test_restore_is_not_reported_as_stuck_before_the_first_node_is_ready(cluster):
+    deploy_database(cluster)
+    cluster.recover("a")
+    cluster.set_node("new-a", state=NodeState.UNKNOWN)
+    assert not restore_planner.plan(cluster.now, cluster.state).changes
+
+
+def test_restore_is_not_suggested_for_an_excluded_volume(cluster):
+    settings = SnapshotSettings(repository=REPOSITORY, exclude=("d*",))
+    cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
+    cluster.lose(deploy_database(cluster))
+    assert "which is down" in cluster.reasons()
+    assert "snapshot restore" not in cluster.reasons()
