@@ -96,7 +96,7 @@ def test_a_token_deploys_its_stack_from_source_and_nothing_else(images: Cluster,
     with deployer(cluster, "--expires=90d") as token:
         ci = Outsider(cluster, tmp_path, token, "w1", "m2")  # a worker does not listen
         ci.variables["DOCKER_HOST"] = cluster.socket("w2", "ENGINE_HOST")  # the client has no Engine itself
-        ci.swarmpy("stack", "deploy", "--build", "-c", file, "shop")
+        ci.swarmpy("stack", "deploy", "--build", "--atomic", "-c", file, "shop")
         write(tmp_path, {"version": "two\n"})
         assert "Uploading 1 of the " in ci.swarmpy("stack", "deploy", "--build", "-c", file, "shop").stderr
         assert not cluster.engine("images", "-q", "shop-app", node="m2").stdout
@@ -156,7 +156,9 @@ def test_both_clis_deploy_and_exec_with_input(cluster: Cluster, tmp_path: Path) 
 def test_a_manager_without_the_leader_serves_nobody(cluster: Cluster, tmp_path: Path) -> None:
     with deployer(cluster) as token:
         alone, any_manager = (Outsider(cluster, tmp_path, token, *names) for names in (["m3"], ["m3", "m1"]))
-        any_manager.swarmpy("stack", "deploy", "-c", write(tmp_path, {"compose.yaml": PLAIN}), "shop")
+        any_manager.swarmpy(
+            "stack", "deploy", "--atomic", "-c", write(tmp_path, {"compose.yaml": PLAIN}), "shop"
+        )
         with alone.following("service", "logs", "-f", "shop_app"):
             labs.partition(cluster.lab, ["m3"], ["m1", "m2"], one_way=False)
         assert "no contact with a leader" in alone.swarmpy("service", "ls", code=1).stderr
