@@ -185,6 +185,24 @@ def test_promotion_never_leaves_a_single_replica_without_a_task():
     assert h.versions() == ("1", "")
 
 
+@pytest.mark.parametrize("cause", ["starting", "restarted", "node lost"])
+def test_a_canary_without_a_running_task_is_not_promoted(h, cause):
+    h.change(web(2))
+    if cause != "starting":
+        h.settle()
+        [task] = status.live_tasks(h.state, h.web)
+        if cause == "restarted":
+            h.submit(c.RestartService(service=h.web.id))
+        else:
+            h.set_node(task.node_id.removeprefix("node-"), state=NodeState.DOWN)
+    with pytest.raises(FailedPrecondition, match="has no running task yet"):
+        h.control("promote")
+    h.settle()
+    h.control("promote")
+    h.settle()
+    assert h.versions() == ("2222", "")
+
+
 def test_promoted_tasks_give_way_to_a_replica_without_room():
     h = Canaries()
     limits = {"TaskTemplate": {"Placement": {"MaxReplicas": 1}}}

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import ControlUpdate, DecideCanary, Result, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, OutOfSequence
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, UpdateStatus
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging, status
@@ -37,6 +38,7 @@ def _control(now: int, state: ClusterState, command: ControlUpdate) -> tuple[lis
         elif (canary := service.active_canary) is None:
             raise FailedPrecondition(_no_canary(service, command.action))
         elif command.action == "promote":
+            _check_running(state, service, canary)
             service = _promote(now, state, service, canary, status.REQUESTED)
         else:
             service = staging.aborted(now, state, service, canary, status.REQUESTED)
@@ -81,6 +83,17 @@ def _no_canary(service: Service, action: str) -> str:
     if action == "abort" and service.previous_spec:
         return f"{text}; 'swarmpy service rollback {service.name}' returns to the previous spec"
     return f"{text}; an update with --canary starts one"
+
+
+def _check_running(state: ClusterState, service: Service, canary: Canary) -> None:
+    """Refuse to promote a version that may not even start, and has no task to serve during the update."""
+    tasks = status.live_tasks(state, service)
+    if not any(canary.includes(task) and task.status.state is TaskState.RUNNING for task in tasks):
+        raise FailedPrecondition(
+            f"the canary of service {service.name} has no running task yet, so promoting it could fail "
+            f"requests: wait for one (see 'swarmpy explain {service.name}'), or skip the canary with "
+            f"'swarmpy service update --canary none {service.name}'"
+        )
 
 
 def _next_step(canary: Canary, reason: str) -> Canary:
