@@ -9,6 +9,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.network.host_usage import HostPort, HostUsage
+from swarmpy.model.specs import service_view
+from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.local_tables import desired_mesh
 from swarmpy.plan.diagnostics.explain import explain
@@ -21,6 +23,10 @@ from tests.plan.harness import PlanHarness, make_node, spec
 
 def publishing(number, mode="ingress"):
     return {"EndpointSpec": {"Ports": [{"PublishedPort": number, "TargetPort": 80, "PublishMode": mode}]}}
+
+
+def mounting(**mount):
+    return {"ContainerSpec": {"Image": "app:1", "Mounts": [{"Target": "/data", **mount}]}}
 
 
 class Cluster(PlanHarness):
@@ -162,10 +168,67 @@ def test_older_nodes_are_named_and_get_no_routed_task():
         cluster.deploy("web", "a.test")
 
 
+@pytest.mark.parametrize("config", [None, {"Parallelism": 1}, {"Order": ""}])
+@pytest.mark.parametrize("operation", ["update", "rollback", "restart", "drain"])
+def test_a_single_replica_is_replaced_without_a_gap_by_default(operation, config):
+    cluster = Cluster(make_node("a", feature_level=2), make_node("b", feature_level=2))
+    configs = {"UpdateConfig": config, "RollbackConfig": config}
+    for image in ("app:1", "app:2"):
+        cluster.deploy("web", "a.test,port=80", image=image, **configs)
+        cluster.run_agents()
+        cluster.advance(10)
+    [old], web, plan = cluster.running("web"), cluster.state.services["web"], cluster.planner
+
+    def watching(now, state):
+        assert cluster.ports()["a.test"]
+        return plan(now, state)
+
+    cluster.planner = watching
+    if operation == "update":
+        cluster.deploy("web", "a.test,port=80", image="app:3", **configs)
+    elif operation == "rollback":
+        cluster.submit(
+            c.UpdateService(service="web", version=web.version, spec=web.spec, rollback="previous")
+        )
+    elif operation == "restart":
+        cluster.submit(c.RestartService(service="web"))
+    else:
+        cluster.set_node(old.node_id.removeprefix("node-"), availability="drain")
+    cluster.run_agents()
+    [new] = cluster.running("web")
+    assert new.id != old.id
+
+
+@pytest.mark.parametrize(
+    ("fields", "order"),
+    [
+        ({}, "start-first"),
+        ({"template": mounting(Type="tmpfs")}, "start-first"),
+        ({"template": mounting(Type="volume")}, "start-first"),
+        ({"template": mounting(Type="bind", Source="/data", ReadOnly=True)}, "start-first"),
+        ({"template": mounting(Type="bind", Source="/data")}, "stop-first"),
+        ({"template": mounting(Type="volume", Source="data")}, "stop-first"),
+        ({"template": {"ContainerSpec": {"Labels": {"io.swarmpy.devices": "/dev/ttyUSB0"}}}}, "stop-first"),
+        ({"template": {"ContainerSpec": {"Labels": {"io.swarmpy.privileged": "true"}}}}, "stop-first"),
+        (publishing(81, "host"), "stop-first"),
+        ({"Labels": {}}, "stop-first"),
+        ({key: {"Order": "stop-first"} for key in ("UpdateConfig", "RollbackConfig")}, "stop-first"),
+    ],
+)
+def test_the_default_order_is_the_one_that_inspect_shows(fields, order):
+    text = spec("web", **{"Labels": {LABEL: "a.test"}} | fields)
+    view, shown = service_view(text), service_with_defaults(json.loads(text))
+    assert view.update.order == view.rollback.order == order
+    assert shown["UpdateConfig"]["Order"] == shown["RollbackConfig"]["Order"] == order
+
+
 def test_warnings_about_downtime_and_addresses():
     cluster = Cluster()
     assert not cluster.deploy("web", "a.test")
-    assert "start-first" in cluster.deploy("web", "a.test", image="app:2")
+    assert not cluster.deploy("web", "a.test", image="app:1b")
+    stops = {"UpdateConfig": {"Order": "stop-first"}}
+    assert "use --update-order start-first" in cluster.deploy("web", "a.test", image="app:2", **stops)
+    assert "can share" in cluster.deploy("web", "a.test", template=mounting(Type="bind", Source="/data"))
     assert not cluster.deploy("web", "a.test", 2, image="app:3")
     assert "ingress network" in cluster.deploy("big", "b.test", 210)
 

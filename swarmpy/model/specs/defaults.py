@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarmpy.model.specs.base import SECOND
+from swarmpy.model.specs.base import SECOND, compact_json
+from swarmpy.model.specs.service import service_view
 
 Json = dict[str, Any]
 
 
 def service_with_defaults(spec: Json) -> Json:
     """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
+    order = service_view(compact_json(spec)).default_order
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:
@@ -30,7 +32,7 @@ def service_with_defaults(spec: Json) -> Json:
         config.setdefault("FailureAction", "pause")
         config["Monitor"] = config.get("Monitor") or 5 * SECOND
         config.setdefault("MaxFailureRatio", 0)
-        config.setdefault("Order", "stop-first")
+        config["Order"] = config.get("Order") or order
     spec.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
     return spec
 

@@ -60,6 +60,7 @@ class UpdateConfig(Spec, frozen=True):
     """Settings of a rolling update or rollback.
 
     If the object is present, only `monitor` gets a default (5 s): `parallelism` 0 means all tasks at once.
+    An empty `order` stands for the service's `default_order`.
     """
 
     parallelism: int = 0
@@ -67,7 +68,7 @@ class UpdateConfig(Spec, frozen=True):
     failure_action: str = "pause"
     monitor: Int64 = 5 * SECOND
     max_failure_ratio: float = 0.0
-    order: str = "stop-first"
+    order: str = ""
 
 
 class Port(Spec, frozen=True):
@@ -132,7 +133,33 @@ class ServiceSpec(Spec, frozen=True):
     @property
     def update(self) -> UpdateConfig:
         """The effective update configuration (default: one task at a time)."""
-        return self.update_config or UpdateConfig(parallelism=1)
+        return self._effective(self.update_config)
+
+    @property
+    def rollback(self) -> UpdateConfig:
+        """The effective rollback configuration."""
+        return self._effective(self.rollback_config)
+
+    def _effective(self, config: UpdateConfig | None) -> UpdateConfig:
+        config = config or UpdateConfig(parallelism=1)
+        return config if config.order else msgspec.structs.replace(config, order=self.default_order)
+
+    @property
+    def default_order(self) -> str:
+        """Swarm's stop-first, except where routes would go unanswered and two tasks can safely overlap."""
+        return "start-first" if self.routes and not self.may_be_exclusive else "stop-first"
+
+    @property
+    def may_be_exclusive(self) -> bool:
+        """Whether a task has files, devices or a host port that it may be unable to share with another."""
+        from swarmpy.model.labels.devices import FLAGS
+
+        container = self.task_template.container
+        return (
+            any(mount.source and not mount.read_only for mount in container.mounts)
+            or not FLAGS.keys().isdisjoint(container.labels)
+            or any(port.publish_mode == "host" for port in self.ports)
+        )
 
     @property
     def ports(self) -> tuple[Port, ...]:

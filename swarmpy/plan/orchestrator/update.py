@@ -95,7 +95,7 @@ def effective_config(service: Service) -> UpdateConfig:
         ROLLBACK_STARTED,
         update_failures.ROLLBACK_PAUSED,
     ):
-        return service.view.rollback_config or UpdateConfig(parallelism=1)
+        return service.view.rollback
     return service.view.update
 
 

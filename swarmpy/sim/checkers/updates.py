@@ -269,7 +269,7 @@ def _active_config(service: Service) -> UpdateConfig:
     """Return the update or rollback config in effect. The default is one slot at a time."""
     rolls_back = service.update is not None and service.update.state.startswith("rollback")
     view = service.view
-    return (view.rollback_config if rolls_back else view.update_config) or UpdateConfig(parallelism=1)
+    return view.rollback if rolls_back else view.update
 
 
 def is_start_first(service: Service) -> bool:

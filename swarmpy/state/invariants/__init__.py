@@ -133,9 +133,7 @@ def _one_running_per_slot(state: ClusterState) -> Iterator[str]:
 def _may_overlap(service: Service) -> bool:
     if service.rebalance is not None and not service.rebalance.completed_at:
         return True
-    view = service.view
-    configs = (view.update_config, view.rollback_config)
-    return any(config is not None and config.order == "start-first" for config in configs)
+    return "start-first" in (service.view.update.order, service.view.rollback.order)
 
 
 def _reservations_fit(state: ClusterState) -> Iterator[str]:

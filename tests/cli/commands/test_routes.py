@@ -29,6 +29,14 @@ def test_create_and_update():
     assert update("--route-rm", "a.test", "--route-rm", "a.test/x") == {}
 
 
+def test_other_update_flags_do_not_choose_an_order():
+    spec = build_spec(parsed(create_flags(), "--route", "a.test", "--update-delay", "1s", "i"))
+    apply_update_flags(spec, parsed(update_flags(), "--rollback-parallelism", "2"))
+    assert "Order" not in spec["UpdateConfig"] | spec["RollbackConfig"]
+    apply_update_flags(spec, parsed(update_flags(), "--update-order", "stop-first", "--update-delay", "2s"))
+    assert spec["UpdateConfig"]["Order"] == "stop-first"
+
+
 @pytest.mark.parametrize(
     "arguments",
     [("service", "create", "--route", "http://a.test", "i"), ("swarm", "update", "--route-http-port", "0")],

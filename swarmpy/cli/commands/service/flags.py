@@ -74,7 +74,7 @@ def _update_config_flags(
         Flag(
             f"{operation}-order",
             choice("start-first", "stop-first"),
-            f'{operation.capitalize()} order ("start-first", "stop-first")',
+            f'{operation.capitalize()} order ("start-first", "stop-first"); with routes, usually start-first',
             default="stop-first",
             field=f"{prefix}.Order",
         ),

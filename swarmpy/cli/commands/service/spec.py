@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarmpy.cli.parser.definitions import Flag, ParsedArgs
+from swarmpy.model.labels import ROUTES_LABEL
 
 SECOND = 1_000_000_000
 VOLUME_AFFINITY_LABEL = "io.swarmpy.volume-affinity"
@@ -65,12 +66,13 @@ def set_field(spec: Spec, path: str, value: Any, *, pointer: bool = False) -> No
 
 def apply_fields(spec: Spec, flags: Iterable[Flag], parsed: ParsedArgs) -> None:
     """Set the field of every given flag, first filling missing parent objects from `DEFAULTS`."""
+    routed = ROUTES_LABEL in (spec.get("Labels") or {}) or parsed.has("route") or parsed.has("route-add")
     for flag in flags:
         if not flag.field or flag.name not in parsed.given:
             continue
         parent_path = flag.field.rpartition(".")[0]
         if parent_path in DEFAULTS:
-            _fill_defaults(spec, parent_path)
+            _fill_defaults(spec, parent_path, routed=routed)
         set_field(spec, flag.field, parsed.values[flag.name], pointer=flag.pointer)
 
 
@@ -80,8 +82,10 @@ def apply_volume_affinity(spec: Spec, parsed: ParsedArgs) -> None:
         ensure_section(spec, "Labels")[VOLUME_AFFINITY_LABEL] = parsed.values["volume-affinity"]
 
 
-def _fill_defaults(spec: Spec, path: str) -> None:
+def _fill_defaults(spec: Spec, path: str, *, routed: bool) -> None:
     parent_path, _, name = path.rpartition(".")
     target = ensure_section(spec, parent_path)
     if target.get(name) is None:
         target[name] = dict(DEFAULTS[path])
+        if routed:  # its default order is not Docker's, and the managers choose it
+            target[name].pop("Order", None)
