@@ -146,6 +146,8 @@ missing_for_test() {
     has ssh || echo openssh-client
     has sshd || echo openssh-server
     has sudo || echo sudo
+    has wirefilter || echo vde2
+    has tcpdump || echo tcpdump
     if [ "$(uname -m)" = x86_64 ]; then has qemu-system-x86_64 || echo qemu-system-x86; fi # IPVS with nftables
     has vagrant || printf '%s\n' vagrant vagrant-libvirt
 }

@@ -24,7 +24,8 @@ def bootstrap(lab: Lab, report: Callable[[str], None], *, wrapper: Sequence[str]
         list(pool.map(lambda node: nodes.start_daemon(lab, node, wrapper=wrapper), lab.members))
     report("swarmpy daemon started on every node")
     first, *others = lab.members
-    run_swarmpy(lab, first, "init", "--advertise-addr", first.address)
+    underlay = [] if lab.underlay == "plain" else ["--underlay", lab.underlay]
+    run_swarmpy(lab, first, "init", "--advertise-addr", first.address, *underlay)
     report(f"{first.name}: cluster initialized")
     tokens = {role: run_swarmpy(lab, first, "join-token", "-q", role).strip() for role in _ROLES}
 

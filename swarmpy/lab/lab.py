@@ -7,14 +7,26 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.lab import cgroups, cluster, engine_client, engines, images, layout, network, nodes, preflight
+from swarmpy.lab import (
+    cgroups,
+    cluster,
+    delay,
+    engine_client,
+    engines,
+    images,
+    layout,
+    nat,
+    network,
+    nodes,
+    preflight,
+)
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, REGISTRY, SWITCH, Lab, Node
 from swarmpy.lab.processes import (
@@ -42,11 +54,13 @@ def up(  # noqa: PLR0913 - a keyword for each flag of `lab up`
     balancer: str = "auto",
     owned: bool = False,
     engine_dir: Path | None = None,
+    underlay: str = "plain",
+    behind_nat: Mapping[str, str] | None = None,
 ) -> Lab:
     """Create a lab and wait until every node is Ready. On any failure, the lab is removed.
 
-    `owned` means that this process will remove the lab; if it is killed first, the next `up` does. Raises
-    LabError, or KeyboardInterrupt when interrupted.
+    `owned` means that this process will remove the lab; if it is killed first, the next `up` does.
+    `behind_nat` has kinds of NAT by node name. Raises LabError, or KeyboardInterrupt when interrupted.
     """
     if engine_dir is not None:
         engine_dir = Path(os.path.realpath(engine_dir))
@@ -59,8 +73,9 @@ def up(  # noqa: PLR0913 - a keyword for each flag of `lab up`
     current = identify(os.getpid())
     owner = (current.pid, current.start_time) if owned else None
     lab = layout.create(
-        name, managers, workers, cluster=with_cluster, balancer=balancer, owner=owner, engine_dir=engine_dir
-    )
+        name, managers, workers, cluster=with_cluster, balancer=balancer, owner=owner, engine_dir=engine_dir,
+        underlay=underlay, nat=behind_nat,
+    )  # fmt: skip
     try:
         with layout.locked(lab.folder / "lab.json"):
             _bring_up(lab, report, host_link=host_link)
@@ -96,8 +111,12 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     archive = images.build_archive(preflight.find_busybox())
 
     def bring_up_node(node: Node) -> None:
+        if node.nat:
+            router = lab.node(node.router)
+            nodes.prepare(lab, router, driver=driver)
+            nat.create_router(lab, node, nodes.boot(lab, router), switch)
         nodes.prepare(lab, node, driver=driver)
-        network.attach_node(lab, node, nodes.boot(lab, node), switch)
+        _boot(lab, node)
         if node.name == REGISTRY:
             nodes.start_registries(lab, node)
             nodes.start_pebble(lab, node)
@@ -106,7 +125,7 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
             engine_client.load_image(nodes.engine_socket(lab, node), archive)
         report(f"{node.name:4} {node.address:12} {_describe_node(node)}")
 
-    _run_parallel(bring_up_node, [node for node in lab.nodes if node.name != SWITCH])
+    _run_parallel(bring_up_node, [node for node in lab.nodes if node.role not in ("switch", "router")])
     sockets = [nodes.engine_socket(lab, node) for node in lab.members]
     # Push under the plain name for users, and under library/, where Engines look up unqualified names.
     for repository in ("registry:5000", "registry:5000/library"):
@@ -118,6 +137,19 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     report(f"images loaded into every Engine and registry:5000: {' '.join(images.references())}")
 
 
+def _uplink(lab: Lab, node: Node) -> Process:
+    """Return the init process of the switch or router that the node is plugged into."""
+    return nodes.require_running(lab, lab.node(node.router if node.nat else SWITCH))
+
+
+def _boot(lab: Lab, node: Node) -> None:
+    uplink = _uplink(lab, node)
+    if node.nat:
+        nat.attach_node(node, nodes.boot(lab, node), uplink)
+    else:
+        network.attach_node(lab, node, nodes.boot(lab, node), uplink)
+
+
 def _pull_all(engine: Path) -> None:
     for image in images.references():
         engine_client.pull_image(engine, image)
@@ -125,7 +157,7 @@ def _pull_all(engine: Path) -> None:
 
 def _describe_node(node: Node) -> str:
     if node.has_engine:
-        return "Docker Engine started"
+        return "Docker Engine started" + (f", behind {node.nat} NAT" if node.nat else "")
     return {
         REGISTRY: "registries on ports 5000 and 5001 (with password), test CA",
         CLIENT: "external client",
@@ -191,7 +223,8 @@ def kill(lab: Lab, node: Node, component: str) -> None:
     """Send SIGKILL to `component`: the whole "node", or its "engine" or "daemon"."""
     if component == "node":
         nodes.require_running(lab, node)
-        switch = nodes.require_running(lab, lab.node(SWITCH))
+        _refuse_router(node, "kill")
+        switch = _uplink(lab, node)
         if node.name == SWITCH:
             raise LabError(
                 "cannot kill the switch, which connects all nodes; kill another node or run `swarmpy "
@@ -211,8 +244,8 @@ def start(lab: Lab, node: Node, component: str, *, wrapper: Sequence[str] = ()) 
     `wrapper`, such as `env NAME=VALUE`, is prepended to the daemon's command line.
     """
     if component == "node":
-        switch = nodes.require_running(lab, lab.node(SWITCH))
-        network.attach_node(lab, node, nodes.boot(lab, node), switch)
+        _refuse_router(node, "start")
+        _boot(lab, node)
         if node.name == REGISTRY:
             nodes.start_registries(lab, node)
             nodes.start_pebble(lab, node)
@@ -229,12 +262,24 @@ def _require_engine_node(node: Node, component: str) -> None:
         raise LabError(f"node {node.name} is the lab's {node.role}: it has no {component}")
 
 
+def _refuse_router(node: Node, verb: str) -> None:
+    if node.role == "router":
+        raise LabError(f"cannot {verb} the router {node.name}; name the node behind it")
+
+
+def _ports(lab: Lab, names: Sequence[str], verb: str) -> list[str]:
+    """Return `names` after checking that each has a port on the switch. Raises LabError."""
+    for name in names:
+        _refuse_router(lab.node(name), verb)
+    return list(names)
+
+
 def partition(
     lab: Lab, names: Sequence[str], others: Sequence[str], *, one_way: bool
 ) -> list[network.BlockedPath]:
     """Partition `names` from `others`, which defaults to all other managers and workers."""
-    sources = [lab.node(name).name for name in names]
-    targets = [lab.node(name).name for name in others] or [
+    sources = _ports(lab, names, "partition")
+    targets = _ports(lab, others, "partition") or [
         node.name for node in lab.members if node.name not in sources
     ]
     if set(sources) & set(targets):
@@ -252,6 +297,28 @@ def set_packet_loss(lab: Lab, names: Sequence[str], percent: float) -> None:
     )
 
 
+def add_delay(lab: Lab, names: Sequence[str], milliseconds: float, loss_percent: float = 0) -> None:
+    """Delay the frames to and from the nodes and drop `loss_percent` percent of them, until `heal`."""
+    if not 0 <= milliseconds <= delay.MAX_MILLISECONDS:
+        raise LabError(f"the delay must be 0 to {delay.MAX_MILLISECONDS} ms, not {milliseconds:g}")
+    if not 0 <= loss_percent <= 100:
+        raise LabError(f"the loss must be 0 to 100 percent, not {loss_percent:g}")
+    if SWITCH in names:
+        raise LabError("cannot delay the switch; list the nodes whose links to delay")
+    preflight.check_delay()
+    switch = nodes.require_running(lab, lab.node(SWITCH))
+    with layout.locked(lab.folder / "lab.json"):
+        for name in _ports(lab, names, "delay"):
+            delay.add(lab, lab.node(name), switch, milliseconds, loss_percent)
+
+
+def change_address(lab: Lab, node: Node) -> str:
+    """Give the NAT router of `node` another public address, and return it."""
+    if not node.nat:
+        raise LabError(f"node {node.name} is not behind NAT; create the lab with `swarmpy lab up --nat NODE`")
+    return nat.change_address(lab, node, _uplink(lab, node))
+
+
 def freeze(lab: Lab, node: Node, component: str) -> None:
     """Suspend a node's "engine" or "daemon" with SIGSTOP, until `thaw`."""
     _require_engine_node(node, component)
@@ -265,8 +332,11 @@ def thaw(lab: Lab, node: Node, component: str) -> None:
 
 
 def heal(lab: Lab) -> None:
-    """Remove all partitions and packet loss."""
-    network.heal(lab, nodes.require_running(lab, lab.node(SWITCH)))
+    """Remove all partitions, packet loss and delays."""
+    switch = nodes.require_running(lab, lab.node(SWITCH))
+    network.heal(lab, switch)
+    for node in lab.nodes:
+        delay.remove(lab, node, switch)
 
 
 def node_command(lab: Lab, node: Node, command: Sequence[str]) -> list[str]:
@@ -291,7 +361,7 @@ def run_on_node(
 
 def shell_exports(lab: Lab, node: Node) -> dict[str, str]:
     """Return the environment variables for connecting to a node from the host."""
-    env = {"NODE_ADDR": node.address, "REGISTRY_ADDR": lab.registry}
+    env = {"NODE_ADDR": nat.public_address(lab, node), "REGISTRY_ADDR": lab.registry}
     if node.has_engine:
         env["ENGINE_HOST"] = f"unix://{nodes.engine_socket(lab, node)}"
         env["SWARMPY_HOST"] = f"unix://{nodes.swarmpy_socket(lab, node)}"
@@ -304,9 +374,10 @@ def status(lab: Lab) -> list[dict[str, str]]:
     def up_or_down(present: Process | Path | None) -> str:
         return "up" if present else "down"
 
+    public = {node.router: nat.public_address(lab, node) for node in lab.members if node.nat}
     rows = []
     for node in lab.nodes:
-        row = {"node": node.name, "role": node.role, "address": node.address}
+        row = {"node": node.name, "role": node.role, "address": public.get(node.name, node.local_address)}
         row["state"] = up_or_down(nodes.init_process(lab, node))
         for component in nodes.PROGRAMS:
             row[component] = up_or_down(nodes.find_program(lab, node, component)) if node.has_engine else "-"

@@ -5,9 +5,12 @@ ROOT/NAME. It uses 10.99.N.0/24 and the unique local prefix fd99:0:0:N::/64, wit
 
     .1 to .49     managers m1..
     .51 to .199   workers w1..
+    .200 to .249  public addresses that NAT routers change to
     .250          registry r1
     .251          external client c1
     .254          the switch, which is every node's default gateway and has no uplink
+
+A node behind NAT leaves its address .H to its router, and has 192.168.H.2 itself.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from ipaddress import IPv6Address
@@ -34,6 +37,10 @@ AUTH_REGISTRY_USER = "lab"
 AUTH_REGISTRY_PASSWORD = "lab-password"  # noqa: S105 - public test credential
 BALANCERS = ("auto", "nftables", "ipvs")
 """Valid values for `swarmpy daemon --balancer`."""
+UNDERLAYS = ("plain", "wireguard")
+NAT_KINDS = ("plain", "random", "1:1")
+"""Keeps source ports where it can; picks a random port for each flow; also forwards all inbound traffic."""
+SPARE_HOSTS = range(200, 250)
 SWITCH = "switch"
 REGISTRY = "r1"
 CLIENT = "c1"
@@ -44,12 +51,29 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,18}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A lab node. `role` is manager, worker, registry, client or switch."""
+    """A lab node. `role` is manager, worker, registry, client, switch or router."""
 
     name: str
     role: str
     address: str
     mac: str
+    nat: str = ""
+    """One of `NAT_KINDS` if the node is behind a router. `address` is then the public address."""
+
+    @property
+    def router(self) -> str:
+        """The name of the node's NAT router."""
+        return f"{self.name}-nat"
+
+    @property
+    def local_address(self) -> str:
+        """The IPv4 address on the node's own interface."""
+        return f"192.168.{self.address.split('.')[3]}.2" if self.nat else self.address
+
+    @property
+    def private_gateway(self) -> str:
+        """The address of the node's NAT router on its private side."""
+        return f"192.168.{self.address.split('.')[3]}.1"
 
     @property
     def address6(self) -> str:
@@ -80,6 +104,8 @@ class Lab:
     """
     engine_dir: Path | None = None
     """Where the nodes' Engine is unpacked. None for the host's."""
+    underlay: str = "plain"
+    """The value passed to `swarmpy init --underlay`."""
 
     def node(self, name: str) -> Node:
         """Return the node called `name`. Raises LabError."""
@@ -154,7 +180,39 @@ def plan(
     return lab
 
 
-def create(
+def parse_nat(text: str) -> dict[str, str]:
+    """Parse NODE[=KIND],... into kinds by node name. A missing kind is "". Raises LabError."""
+    kinds: dict[str, str] = {}
+    for item in text.split(","):
+        name, equals, kind = item.partition("=")
+        if not name or name in kinds or (equals and kind not in NAT_KINDS):
+            raise LabError(
+                f"invalid --nat entry {item!r}: list each node once, as NODE or NODE=KIND, where KIND is one "
+                f"of {', '.join(NAT_KINDS)}"
+            )
+        kinds[name] = kind
+    return kinds
+
+
+def with_nat(lab: Lab, kinds: Mapping[str, str]) -> Lab:
+    """Put nodes behind routers: by default 1:1 for managers, and plain for workers. Raises LabError."""
+    behind = {}
+    for name, kind in kinds.items():
+        node = lab.node(name)
+        if not node.has_engine:
+            raise LabError(
+                f"cannot put {name} behind NAT: it is the lab's {node.role}; name managers or workers"
+            )
+        if node.role == "manager" and kind not in ("", "1:1"):
+            raise LabError(
+                f"cannot put {name} behind {kind} NAT: a manager must be reachable; use {name}=1:1"
+            )
+        behind[name] = replace(node, nat=kind or ("1:1" if node.role == "manager" else "plain"))
+    routers = [Node(node.router, "router", node.address, node.mac) for node in behind.values()]
+    return replace(lab, nodes=(*(behind.get(node.name, node) for node in lab.nodes), *routers))
+
+
+def create(  # noqa: PLR0913 - a keyword for each flag of `lab up`
     name: str,
     managers: int,
     workers: int,
@@ -163,9 +221,11 @@ def create(
     balancer: str = "auto",
     owner: tuple[int, int] | None = None,
     engine_dir: Path | None = None,
+    underlay: str = "plain",
+    nat: Mapping[str, str] | None = None,
 ) -> Lab:
     """Reserve the name and a free subnet, and save the layout. Raises LabError if the name is taken."""
-    plan(name, managers, workers, subnet=0, cluster=cluster)
+    with_nat(plan(name, managers, workers, subnet=0, cluster=cluster), nat or {})
     with _locked_root() as base:
         if (base / name).exists():
             raise LabError(
@@ -177,7 +237,7 @@ def create(
         if not free:
             raise LabError("the limit of 256 labs is reached; remove one first")
         lab = plan(name, managers, workers, subnet=free[0], cluster=cluster, balancer=balancer)
-        lab = replace(lab, owner=owner, engine_dir=engine_dir)
+        lab = replace(with_nat(lab, nat or {}), owner=owner, engine_dir=engine_dir, underlay=underlay)
         lab.folder.mkdir(mode=0o700)
         try:
             (lab.folder / "lab.json.new").write_text(json.dumps(asdict(lab), indent=1, default=str))

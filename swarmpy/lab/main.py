@@ -99,8 +99,20 @@ def _build_parser() -> DockerStyleParser:
     partition.add_argument(
         "--one-way", action="store_true", help="drop only traffic sent by the NODE arguments"
     )
-    add("heal", _heal, "remove all partitions")
+    _add_delay_flags(add("delay", _delay, "delay and drop the packets to and from nodes"))
+    add("heal", _heal, "remove all partitions and delays")
+    add("readdress", _readdress, "change the public address of a node behind NAT").add_argument(
+        "node", metavar="NODE"
+    )
     return parser
+
+
+def _add_delay_flags(delay: argparse.ArgumentParser) -> None:
+    delay.add_argument("nodes", nargs="+", metavar="NODE")
+    delay.add_argument("--ms", type=float, required=True, metavar="N", help="milliseconds in each direction")
+    delay.add_argument(
+        "--loss", type=float, default=0, metavar="PERCENT", help="in each direction (default: 0)"
+    )
 
 
 def _add_up_flags(up: argparse.ArgumentParser) -> None:
@@ -118,6 +130,15 @@ def _add_up_flags(up: argparse.ArgumentParser) -> None:
         "--engine-dir", type=Path, metavar="DIR",
         help="run the Docker Engine, docker CLI and plugins unpacked in DIR (default: the host's)",
     )  # fmt: skip
+    up.add_argument(
+        "--underlay", choices=layout.UNDERLAYS, default="plain",
+        help="what carries the overlays (default: %(default)s, see swarmpy init --help)",
+    )  # fmt: skip
+    up.add_argument(
+        "--nat", metavar="NODE[=KIND],...",
+        help="put each of these nodes behind a NAT router of its own. KIND is plain (the default for "
+        "workers), random (random ports, which defeat hole punching) or 1:1 (managers)",
+    )  # fmt: skip
 
 
 def _progress_printer() -> Callable[[str], None]:
@@ -132,6 +153,8 @@ def _progress_printer() -> Callable[[str], None]:
 
 
 def _up(args: argparse.Namespace) -> int:
+    if args.no_cluster and args.underlay != "plain":
+        raise LabError("--underlay is a setting of the cluster; omit it or --no-cluster")
     interrupts.install_handlers()
     lab = labs.up(
         args.name,
@@ -142,6 +165,8 @@ def _up(args: argparse.Namespace) -> int:
         host_link=args.host_link,
         balancer=args.balancer,
         engine_dir=args.engine_dir,
+        underlay=args.underlay,
+        behind_nat=None if args.nat is None else layout.parse_nat(args.nat),
     )
     if lab.cluster:
         cluster.use_pebble(lab)
@@ -167,6 +192,10 @@ def _status(args: argparse.Namespace) -> int:
         print("".join(f"{row[column]:<14}" for column in columns).rstrip())
     for source, target in network.blocked_paths(lab):
         print(f"blocked: {source} -> {target}")
+    if (switch := nodes.init_process(lab, lab.node(layout.SWITCH))) is not None:
+        for node in lab.nodes:
+            if network.is_delayed(node, switch):
+                print(f"delayed: {node.name}")
     return 0
 
 
@@ -205,6 +234,17 @@ def _partition(args: argparse.Namespace) -> int:
     lab = layout.load(args.name)
     for source, target in labs.partition(lab, args.nodes, args.others, one_way=args.one_way):
         print(f"blocked: {source} -> {target}")
+    return 0
+
+
+def _delay(args: argparse.Namespace) -> int:
+    labs.add_delay(layout.load(args.name), args.nodes, args.ms, args.loss)
+    return 0
+
+
+def _readdress(args: argparse.Namespace) -> int:
+    lab = layout.load(args.name)
+    print(labs.change_address(lab, lab.node(args.node)))
     return 0
 
 

@@ -21,7 +21,7 @@ BlockedPath = tuple[str, str]
 
 def create_switch(init: Process, gateway: Node) -> None:
     """Create the bridge. As the default gateway, it rejects external destinations as unreachable."""
-    _ip(
+    ip(
         init,
         "link set lo up",
         "link add br0 type bridge",
@@ -29,10 +29,10 @@ def create_switch(init: Process, gateway: Node) -> None:
         "link set br0 up",
         "route add unreachable default",
     )
-    _run_in_netns(init, "sysctl", "-qw", "net.ipv4.ip_forward=1")
+    run_in_netns(init, "sysctl", "-qw", "net.ipv4.ip_forward=1")
     if has_ipv6():
-        _ip(init, f"addr add {gateway.address6}/64 dev br0 nodad", "route add unreachable ::/0")
-        _run_in_netns(init, "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
+        ip(init, f"addr add {gateway.address6}/64 dev br0 nodad", "route add unreachable ::/0")
+        run_in_netns(init, "sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
 
 
 def has_ipv6() -> bool:
@@ -44,12 +44,13 @@ def attach_node(lab: Lab, node: Node, init: Process, switch: Process) -> None:
     """Connect the node to the switch and assign its addresses, replacing any veth from a previous boot."""
     remove_veth(node, switch)
     peer = f"peer name eth0 address {node.mac} netns {init.pid}"
-    _ip(
+    bridge = delay_links(node.name)[0] if is_delayed(node, switch) else "br0"
+    ip(
         switch,
         f"link add {node.name} type veth {peer}",
-        f"link set {node.name} master br0 up",
+        f"link set {node.name} master {bridge} up",
     )
-    _ip(
+    ip(
         init,
         "link set lo up",
         f"addr add {node.address}/24 dev eth0",
@@ -57,27 +58,37 @@ def attach_node(lab: Lab, node: Node, init: Process, switch: Process) -> None:
         f"route add default via {lab.node(SWITCH).address}",
     )
     if has_ipv6():
-        _ip(
+        ip(
             init,
             f"addr add {node.address6}/64 dev eth0 nodad",
             f"route add default via {lab.node(SWITCH).address6}",
         )
 
 
+def delay_links(port: str) -> tuple[str, str, str]:
+    """Return the names of a delayed port's own bridge, the TAP device on it, and the one on br0."""
+    return f"{port}-br", f"{port}-in", f"{port}-out"
+
+
+def is_delayed(node: Node, switch: Process) -> bool:
+    """Return whether the node's frames pass through wirefilter."""
+    return Path(f"/proc/{switch.pid}/root/sys/class/net", delay_links(node.name)[0]).exists()
+
+
 def detach_node(node: Node, switch: Process) -> None:
     """Detach the node's veth from the bridge, so that not even a FIN or RST gets out."""
-    _ip(switch, f"link set {node.name} nomaster", force=True)
+    ip(switch, f"link set {node.name} nomaster", force=True)
 
 
 def remove_veth(node: Node, switch: Process) -> None:
     """Delete a dead node's veth. The kernel does so too, but asynchronously."""
-    _ip(switch, f"link del {node.name}", force=True)
+    ip(switch, f"link del {node.name}", force=True)
 
 
 def create_host_link(lab: Lab, switch: Process) -> str:
     """Connect the host to the switch with a veth pair and return the host-side interface name."""
     name = f"lab{lab.subnet}"
-    _ip(switch, f"link add host type veth peer name {name} netns 1", "link set host master br0 up")
+    ip(switch, f"link add host type veth peer name {name} netns 1", "link set host master br0 up")
     run(["ip", "addr", "add", f"10.99.{lab.subnet}.253/24", "dev", name])
     run(["ip", "link", "set", name, "up"])
     return name
@@ -127,7 +138,10 @@ def heal(lab: Lab, switch: Process) -> None:
 def _apply_faults(
     lab: Lab, switch: Process, blocked: Sequence[BlockedPath], loss_percent: Mapping[str, float]
 ) -> None:
-    rules = [f'iifname "{source}" oifname "{target}" drop' for source, target in blocked]
+    def ports(node: str) -> str:
+        return f'{{ "{node}", "{delay_links(node)[2]}" }}'
+
+    rules = [f"iifname {ports(source)} oifname {ports(target)} drop" for source, target in blocked]
     for node, percent in loss_percent.items():
         random_drop = f"numgen random mod 1000 < {round(10 * percent)} drop"
         rules += [f'{side} "{node}" {random_drop}' for side in ("iifname", "oifname")]
@@ -147,7 +161,8 @@ def _save_json(path: Path, data: object) -> None:
     temp_path.rename(path)
 
 
-def _ip(init: Process, *lines: str, force: bool = False) -> None:
+def ip(init: Process, *lines: str, force: bool = False) -> None:
+    """Run `ip` commands in the network namespace of `init`. `force` ignores their errors."""
     flags = ["-force"] if force else []
     command = ["nsenter", "-t", str(init.pid), "-n", "ip", *flags, "-batch", "-"]
     if force:
@@ -155,5 +170,6 @@ def _ip(init: Process, *lines: str, force: bool = False) -> None:
     run(command, text="\n".join(lines) + "\n")
 
 
-def _run_in_netns(init: Process, *command: str) -> None:
+def run_in_netns(init: Process, *command: str) -> None:
+    """Run a command in the network and mount namespaces of `init`."""
     run(["nsenter", "-t", str(init.pid), "-n", "-m", *command])

@@ -161,7 +161,7 @@ def start_engine(lab: Lab, node: Node) -> None:
     """Start the node's Docker Engine and wait until it responds."""
     socket = engine_socket(lab, node)
     command = ["dockerd", "-H", "unix:///run/docker.sock", "-H", f"unix://{socket}"]
-    _start_program(lab, node, "engine", [*command, "--pidfile", "/run/docker.pid"], socket)
+    start_program(lab, node, "engine", [*command, "--pidfile", "/run/docker.pid"], socket)
 
 
 def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = (), options: Sequence[str] = ()) -> None:
@@ -171,7 +171,7 @@ def start_daemon(lab: Lab, node: Node, *, wrapper: Sequence[str] = (), options: 
     command = [*wrapper, sys.executable, "-m", "swarmpy", "daemon", "--state-dir", "/var/lib/swarmpy"]
     command += ["--socket", "/run/swarmpy/swarmpy.sock", "--engine", "unix:///run/docker.sock"]
     command += ["--balancer", lab.balancer, *options]
-    _start_program(lab, node, "daemon", command, swarmpy_socket(lab, node))
+    start_program(lab, node, "daemon", command, swarmpy_socket(lab, node))
 
 
 def start_registries(lab: Lab, node: Node) -> None:
@@ -194,7 +194,7 @@ def start_registries(lab: Lab, node: Node) -> None:
         if auth is not None:
             settings["auth"] = {"htpasswd": {"realm": "lab", "path": str(auth)}}
         _write(node_dir / f"{component}.yml", json.dumps(settings))  # JSON is valid YAML
-        _start_program(
+        start_program(
             lab, node, component, ["docker-registry", "serve", str(node_dir / f"{component}.yml")], None
         )
 
@@ -204,7 +204,7 @@ def start_pebble(lab: Lab, node: Node, lifetime: int = pebble.LIFETIME) -> None:
     for component, command in pebble.of_lab(lab).prepare(lifetime).items():
         if (process := find_program(lab, node, component)) is not None:
             process.kill()
-        _start_program(lab, node, component, command, None)
+        start_program(lab, node, component, command, None)
 
 
 def kill_program(lab: Lab, node: Node, component: str) -> None:
@@ -224,7 +224,8 @@ def signal_program(lab: Lab, node: Node, component: str, signum: signal.Signals)
     os.kill(process.pid, signum)
 
 
-def _start_program(lab: Lab, node: Node, component: str, command: list[str], socket: Path | None) -> None:
+def start_program(lab: Lab, node: Node, component: str, command: list[str], socket: Path | None) -> None:
+    """Start a program in the node, and wait until it responds on `socket`, if it has one."""
     init = require_running(lab, node)
     if find_program(lab, node, component) is not None:
         raise LabError(f"the {component} of node {node.name} is already running")

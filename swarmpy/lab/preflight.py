@@ -62,6 +62,12 @@ def check_ipvs() -> None:
         raise LabError(f"cannot use --balancer ipvs: {error}") from None
 
 
+def check_delay() -> None:
+    """Raise LabError if the host lacks the programs that delay a link."""
+    if not all(shutil.which(name) for name in ("dpipe", "vde_plug", "wirefilter")):
+        raise LabError("a delay needs VDE's wirefilter: apt-get install vde2")
+
+
 def find_busybox() -> Path:
     """Return the path of the host's busybox."""
     found = shutil.which("busybox")

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.lab import layout
+from swarmpy.lab.errors import LabError
 from swarmpy.lab.main import main
 
 NAME = f"layout-{os.getpid()}"
@@ -29,6 +30,33 @@ def test_unknown_fields_are_ignored(lab: layout.Lab) -> None:
     record["future"] = record["nodes"][0]["future"] = 1
     state_file(lab).write_text(json.dumps(record))
     assert layout.load(NAME) == lab
+
+
+def test_nat_adds_routers_and_private_addresses(lab: layout.Lab) -> None:
+    made = layout.create(f"{NAME}n", 1, 3, cluster=True, nat=layout.parse_nat("m1,w1,w2=random"))
+    assert layout.load(made.name) == made
+    assert [(node.nat, node.local_address) for node in made.members] == [
+        ("1:1", "192.168.1.2"), ("plain", "192.168.51.2"), ("random", "192.168.52.2"), ("", "10.99.1.53"),
+    ]  # fmt: skip
+    assert made.node("w1-nat").address == made.node("w1").address == "10.99.1.51"
+    assert all(node.role != "router" for node in lab.nodes)
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("", "invalid --nat entry ''"),
+        ("w1,w1", "list each node once"),
+        ("w1=", "one of plain, random, 1:1"),
+        ("w2", "has no node 'w2'"),
+        ("c1", "it is the lab's client"),
+        ("m1=random", "a manager must be reachable"),
+    ],
+)
+def test_invalid_nat_creates_nothing(lab: layout.Lab, text: str, error: str) -> None:
+    with pytest.raises(LabError, match=error):
+        layout.create(f"{NAME}n", 1, 1, cluster=True, nat=layout.parse_nat(text))
+    assert layout.list_labs() == [lab]
 
 
 @pytest.mark.root
