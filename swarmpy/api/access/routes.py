@@ -95,7 +95,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET /containers/{id}/top",  # the Engine passes its arguments to the node's ps
         "POST ~/backup", "POST ~/restore", "POST ~/reconnect", "GET ~/ca", "GET|POST ~/acme",
         "GET ~/doctor", "GET|POST ~/receivers", "DELETE ~/receivers/{id}", "POST ~/receivers/{id}/test",
-        "POST ~/address-pools", "GET ~/net/doctor", "GET ~/nodes/{id}/progress",
+        "POST ~/address-pools", "GET ~/net/doctor", "GET ~/net/peers", "GET ~/nodes/{id}/progress",
         "POST ~/nodes/{id}/move-volumes",
         "GET|POST ~/underlay", "POST ~/underlay/rotate-keys",
         "GET|POST ~/snapshots", "GET ~/snapshots/{id}", "GET|POST|DELETE ~/snapshot-settings",

@@ -9,10 +9,14 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
+from msgspec.structs import replace
+
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath
+from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import NetworkTable, before_routes, digest
+from swarmpy.model.objects import Node
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.features import ROUTES, node_level
@@ -20,10 +24,13 @@ from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.snapshot import ClusterState
 
 PROBLEM, NOTE, REPAIRED = "problem", "note", "mended"
+KIND_ORDER = {PROBLEM: 0, NOTE: 1, REPAIRED: 2}
 
 RESTART_HINT = (
     "the agent repairs this automatically; if it persists, restart the daemon on that node and check its log"
 )
+TUNNEL_HINT = "check the WireGuard path between the nodes: swarmpy net peers"
+NAT_HINT = "run the overlays over WireGuard, which crosses NAT: swarmpy swarm update --underlay wireguard"
 
 
 def probe_targets(table: NetworkTable, node_id: str) -> tuple[L2Endpoint | None, dict[str, L2Endpoint]]:
@@ -72,6 +79,27 @@ class DiagnosticInput:
             for key in self.network_ids
         }
 
+    @cached_property
+    def hosts(self) -> host_conflicts.Hosts:
+        """The nodes that are not down, with what their hosts use."""
+        fresh = {key: report.host for key, report in self.reports.items() if report.host is not None}
+        return host_conflicts.hosts_of(self.after, fresh)
+
+    @cached_property
+    def stranded(self) -> list[Node]:
+        """The nodes that are behind NAT without a tunnel."""
+        return [node for node, usage in self.hosts if not node.tunnel_address and is_behind_nat(node, usage)]
+
+    def path_hint(self, usual: str, *addresses: str) -> str:
+        """Return the fix for a failed path between the VTEPs `addresses`: `usual`, unless it cannot help."""
+        if any(node.tunnel_address for node in self.after.nodes):
+            return TUNNEL_HINT
+        return NAT_HINT if any(node.vtep in addresses for node in self.stranded) else usual
+
+    def vtep(self, node_id: str) -> str:
+        """Return a node's VTEP address, or "" if the node is gone."""
+        return node.vtep if (node := self.after.nodes.get(node_id)) else ""
+
 
 def nodes_to_query(state: ClusterState, networks: Collection[str], *, all_nodes: bool) -> tuple[str, ...]:
     """Return the IDs of the nodes on any of `networks`, or of all nodes."""
@@ -93,8 +121,16 @@ def diagnose(data: DiagnosticInput) -> tuple[Finding, ...]:
         _check_host_conflicts,
     )
     result = {finding for check in checks for finding in check(data)}
-    order = {PROBLEM: 0, NOTE: 1, REPAIRED: 2}
-    return tuple(sorted(result, key=lambda item: (order[item.kind], item)))
+    # NAT goes first, as it causes the failed probes that follow.
+    findings = [*sorted(_check_nat(data)), *sorted(result)]
+    return tuple(sorted(findings, key=lambda item: KIND_ORDER[item.kind]))
+
+
+def is_behind_nat(node: Node, usage: HostUsage) -> bool:
+    """Return whether the address by which the cluster knows the node is on none of its interfaces."""
+    own = {item.address for item in usage.addresses}
+    is_known = any(item.interface != "lo" for item in usage.addresses)
+    return is_known and bool(node.plain_vtep) and node.plain_vtep not in own
 
 
 class _DisplayNames:
@@ -115,6 +151,17 @@ class _DisplayNames:
     def network(self, network_id: str) -> str:
         network = self._state.networks.get(network_id)
         return network.name if network is not None else network_id
+
+
+def _check_nat(data: DiagnosticInput) -> Iterable[Finding]:
+    for node in data.stranded:
+        if node.id in data.reports:
+            yield Finding(
+                PROBLEM if len(data.after.nodes) > 1 else NOTE, node.hostname, "",
+                f"the node is behind NAT: its address {node.vtep} is on none of its interfaces, so it cannot "
+                "exchange overlay traffic with other nodes",
+                f"{NAT_HINT}; if all nodes share a private network, rejoin with --data-path-addr instead",
+            )  # fmt: skip
 
 
 def _check_unresponsive(data: DiagnosticInput) -> Iterable[Finding]:
@@ -212,7 +259,10 @@ def _check_reported(data: DiagnosticInput) -> Iterable[Finding]:
             yield Finding(
                 PROBLEM, node, "",
                 f"{names.peer(address)} is unreachable: its tasks receive no traffic from this node",
-                f"check that both hosts are running and that UDP port {PORT} is open between them",
+                data.path_hint(
+                    f"check that both hosts are running and that UDP port {PORT} is open between them",
+                    address, data.vtep(node_id),
+                ),
             )  # fmt: skip
 
 
@@ -237,9 +287,7 @@ def _check_shadowed_ports(data: DiagnosticInput) -> Iterable[Finding]:
 
 def _check_host_conflicts(data: DiagnosticInput) -> Iterable[Finding]:
     """Report subnets and published ports that conflict with what the hosts use."""
-    state, ingress = data.after, data.after.ingress_network()
-    fresh = {key: report.host for key, report in data.reports.items() if report.host is not None}
-    hosts = host_conflicts.hosts_of(state, fresh)
+    state, ingress, hosts = data.after, data.after.ingress_network(), data.hosts
     conflicts = [
         (network.name, conflict)
         for network in state.networks if network.id in data.network_ids
@@ -263,7 +311,7 @@ def _check_link_mtu(data: DiagnosticInput) -> Iterable[Finding]:
     """Report nodes whose link MTU is too small to be used for the overlay MTU."""
     for node_id in data.reports:
         node = data.after.nodes.get(node_id)
-        if node is not None and 0 < node.description.mtu < tables.MIN_IPV6_MTU:
+        if node is not None and not node.tunnel_address and 0 < node.description.mtu < tables.MIN_IPV6_MTU:
             yield Finding(
                 PROBLEM, node.hostname, "",
                 f"the node reports a link MTU of {node.description.mtu} bytes, which is too small and "
@@ -280,7 +328,8 @@ def _check_reachability(data: DiagnosticInput) -> Iterable[Finding]:
     for node_id, report in sorted(data.reports.items()):
         for path in report.paths:
             if path.peer not in unresponsive and path.peer not in report.unreachable:
-                yield _underlay_finding(names.node(node_id), names.peer(path.peer), path)
+                found = _underlay_finding(names.node(node_id), names.peer(path.peer), path)
+                yield replace(found, help=data.path_hint(found.help, path.peer, data.vtep(node_id)))
         for probe in report.overlay_paths:
             if probe.node_id not in data.unresponsive and probe.network_id in data.network_ids:
                 failed_paths.setdefault((node_id, probe.node_id, probe.small), set()).add(
@@ -310,6 +359,10 @@ def _overlay_findings(
     firewall_hint: str,
 ) -> Iterable[Finding]:
     """Report each failed path. A node that cannot reach any other gets a single finding."""
+
+    def hint(*node_ids: str) -> str:
+        return data.path_hint(firewall_hint, *map(data.vtep, node_ids))
+
     broken_pairs = {frozenset((one, other)) for one, other, small in failed_paths if not small}
     isolated: set[str] = set()
     for node_id in sorted(data.reports):
@@ -318,7 +371,7 @@ def _overlay_findings(
             isolated.add(node_id)
     if len(isolated) > 1 and len(isolated) == len(data.reports):
         yield Finding(PROBLEM, "all nodes", _join_names(*failed_paths.values()),
-                      "no node can reach any other node over the network", firewall_hint)  # fmt: skip
+                      "no node can reach any other node over the network", hint(*isolated))  # fmt: skip
         return
     for node_id in sorted(isolated):
         affected = [
@@ -328,7 +381,7 @@ def _overlay_findings(
         ]
         yield Finding(
             PROBLEM, names.node(node_id), _join_names(*affected),
-            "no traffic passes between this node and any other node over the network", firewall_hint,
+            "no traffic passes between this node and any other node over the network", hint(node_id),
         )  # fmt: skip
     for (node_id, other, small), networks in sorted(failed_paths.items(), key=lambda item: item[0]):
         if small:
@@ -339,8 +392,8 @@ def _overlay_findings(
                 "com.docker.network.driver.mtu",
             )  # fmt: skip
         elif not isolated & {node_id, other}:
-            yield Finding(PROBLEM, names.node(node_id), _join_names(networks),
-                          f"cannot reach {names.node(other)} over the network", firewall_hint)  # fmt: skip
+            what = f"cannot reach {names.node(other)} over the network"
+            yield Finding(PROBLEM, names.node(node_id), _join_names(networks), what, hint(node_id, other))
 
 
 def _join_names(*names: set[str]) -> str:

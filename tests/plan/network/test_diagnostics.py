@@ -15,7 +15,9 @@ from swarmpy.model.network.diagnostics import (
     RepairRecord,
     UnderlayPath,
 )
+from swarmpy.model.network.host_usage import HostAddress, HostUsage
 from swarmpy.model.network.tables import digest
+from swarmpy.model.network.tunnels import Tunnel
 from swarmpy.model.objects import Canary
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, tables
@@ -80,6 +82,29 @@ def test_shadowed_port_is_reported() -> None:
     assert explain(ward.state, "api").notes == (
         "port 2400/tcp is not published on nodes that use it for managers: publish a different port",
     )
+
+
+def test_node_behind_nat_is_named_first_with_the_remedy() -> None:
+    ward = DiagnosticCluster()
+    failed = (OverlayPath(NETWORK, "node-c", "10.0.0.9", small=False, full=False),)
+
+    def host(address: str) -> HostUsage:
+        return HostUsage(addresses=(HostAddress("lo", "127.0.0.1"), HostAddress("eth0", address)))
+
+    reports = [
+        ward.report("node-a", host=host("192.0.2.1"), overlay_paths=failed),
+        ward.report("node-c", host=host("192.168.1.2")),
+    ]
+    cause, symptom = ward.findings(*reports)
+    assert (cause.kind, cause.node) == (diagnostics.PROBLEM, "c")
+    assert "behind NAT: its address 192.0.2.3" in cause.what
+    assert "--underlay wireguard" in cause.help
+    assert (symptom.node, symptom.help) == ("a", diagnostics.NAT_HINT)
+
+    for number, node in enumerate(ward.state.nodes, 1):
+        ward.stage.put(Put(replace(node, tunnel=Tunnel(address=f"198.19.0.{number}", active=True))))
+    reports = [replace(one, digests=ward.report(one.node_id).digests) for one in reports]
+    assert only(ward.findings(*reports)).help == diagnostics.TUNNEL_HINT
 
 
 def only(found: tuple[Finding, ...]) -> Finding:

@@ -1,0 +1,74 @@
+"""Collects the nodes' tunnel reports, for `net peers` and `net doctor`."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from swarmpy.api.render import Json
+from swarmpy.model.network.diagnostics import Finding
+from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelReport
+from swarmpy.model.objects import Node
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.tunnels import peers
+from swarmpy.plan.tunnels.config import members
+from swarmpy.ports import ControlPlane
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
+
+NODE_TIMEOUT = 5.0
+
+
+async def report(control: ControlPlane, state: ClusterState, only: Node | None) -> Json:
+    """Return the state of each node's tunnel, and the paths of all pairs or of those that include `only`."""
+    reports, failures = await _ask_nodes(control, state)
+
+    def row(node: Node) -> Json:
+        found = reports.get(node.id, TunnelReport(problem=failures.get(node.id, "")))
+        return {**_name(node), "backend": found.backend, "error": found.problem[:MAX_ERROR_LENGTH]}
+
+    return {
+        "nodes": [row(node) for node, _ in members(state)],
+        "pairs": [
+            {
+                "node": _name(pair.node),
+                "peer": _name(pair.peer),
+                "path": pair.path,
+                "relay": pair.relay and _name(pair.relay),
+                "endpoint": pair.endpoint,
+                "handshake_seconds": pair.handshake_age,
+                "rtt_seconds": pair.rtt,
+                "mtu": pair.mtu or None,
+            }
+            for pair in peers.pairs(state, reports)
+            if only is None or only.id in (pair.node.id, pair.peer.id)
+        ],
+    }
+
+
+async def findings(control: ControlPlane, state: ClusterState, port: int) -> list[Finding]:
+    """Return the tunnel's findings for `net doctor`."""
+    reports, _ = await _ask_nodes(control, state)
+    return sorted(peers.findings(state, reports, port))
+
+
+def _name(node: Node) -> Json:
+    return {"id": node.id, "name": node.hostname}
+
+
+async def _ask_nodes(
+    control: ControlPlane, state: ClusterState
+) -> tuple[dict[str, TunnelReport], dict[str, str]]:
+    """Return the reports, and why the other nodes gave none, by node ID."""
+    reports: dict[str, TunnelReport] = {}
+
+    async def ask(node: Node) -> str:
+        if not is_reachable(node):
+            return f"node {node.hostname} is down"
+        async with asyncio.timeout(NODE_TIMEOUT), control.open_stream(node, REPORT_STREAM, {}) as stream:
+            await stream.send({})
+            reports[node.id] = msgspec.convert(await stream.recv(), TunnelReport)
+        return ""
+
+    return reports, await ask_each((node for node, _ in members(state)), ask)
