@@ -421,7 +421,11 @@ class Agent:
     ) -> tuple[ImageFetcher | None, dict[str, StreamHandler]]:
         if ports is None:
             return None, {}
-        fetcher = ImageFetcher(ports, self._engine, transport, lambda: self.managers, self._node_facts)
+
+        def managers() -> list[tuple[str, str]]:
+            return [(one, self._session.dial_address(at)) for one, at in self.managers]
+
+        fetcher = ImageFetcher(ports, self._engine, transport, managers, self._node_facts)
         return fetcher, ImageStreams(ports).handlers() | {image_transfer.RECEIVE: fetcher.accept}
 
     def _node_facts(self) -> NodeContext:

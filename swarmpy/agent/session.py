@@ -182,10 +182,13 @@ class Session:
             await asyncio.sleep(delay * self._entropy.uniform(0.5, 1.0))
             delay = min(2 * delay, MAX_RECONNECT_DELAY)
 
+    def dial_address(self, advertised: str) -> str:
+        """Return where to dial a manager. Behind NAT, a node may not reach its own advertised address."""
+        is_own = (self._node_id, advertised) in self.managers
+        return (self._local_manager() or advertised) if is_own else advertised
+
     def _candidates(self) -> list[str]:
-        addresses = [
-            (self._local_manager() or at) if one == self._node_id else at for one, at in self.managers if at
-        ]
+        addresses = [self.dial_address(at) for _, at in self.managers if at]
         if len(addresses) > 1:
             shift = int(self._entropy.uniform(0, len(addresses)))
             addresses = addresses[shift:] + addresses[:shift]
@@ -294,6 +297,8 @@ class Session:
                     if message.more:
                         return True
                     message, self._partial_tasks = replace(message, tasks=self._partial_tasks), ()
+            case m.LogsSubscribe() | m.StreamRequest() | m.DiagnoseRequest():
+                message = replace(message, address=self.dial_address(message.address))
             case m.StatusAck():
                 self._on_ack(message.number)
             case m.Goodbye() if message.removed:

@@ -281,6 +281,8 @@ def test_leader_needs_no_route_to_its_advertised_address() -> None:
         await until(cluster, lambda: cluster.latest.nodes[node].status.address == told)
         await asyncio.sleep(10)
         assert cluster.latest.nodes[node].status.state is NodeState.READY
+        control = cluster.control(first)
+        assert node in (await control.diagnose(())).reported, "it sends to its own manager"
         take_down(first, power=False)
         record.save(SimDisk(first.storage), kept)
         first.start()
