@@ -17,7 +17,7 @@ from swarmpy.client.api import Client
 from tests import postgres
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 from tests.report import Report, add_write_option
 
 PLAIN, ROWS_PER_MEGABYTE = "plain restic", 850
@@ -43,6 +43,8 @@ def start_database(cluster: Cluster, rows: int) -> str:
     cluster.create("db", *flags, image=postgres.push(cluster), command=SETTINGS)
     cluster.wait_running("db", 1)
     (container,) = cluster.container_ids("db", "m1")
+    ready = ("exec", container, "pg_isready", "-h", "127.0.0.1")
+    wait_until(lambda: not cluster.engine(*ready, node="m1", check=False).returncode, 120, "it is ready")
     sql(cluster, container, FILL.format(rows=rows))
     cluster.engine("exec", "-d", container, "sh", "-c", f"{WRITER} | psql -qU postgres", node="m1")
     return container

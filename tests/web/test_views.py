@@ -9,11 +9,23 @@ import pytest
 from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
+from swarmpy.api.volumes import catalog
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import JobRun, JobRuns, TaskStatus, VersionFigures
+from swarmpy.model.objects import (
+    JobRun,
+    JobRuns,
+    Repository,
+    Snapshot,
+    SnapshotSettings,
+    TaskStatus,
+    VersionFigures,
+    VolumeSnapshot,
+)
 from swarmpy.model.streams.disks import DiskUsage, NodeUsage
 from swarmpy.model.streams.traffic import Traffic, Versions
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission.network import initial_ingress
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
@@ -328,3 +340,35 @@ async def test_a_canary_is_shown_with_its_traffic_and_steered(rig: Rig, page: Pa
         await release("app:4")
         await act(page, "Promote")
         await expect(region(page, "Last canary")).to_contain_text("Promoted")
+
+
+async def test_volumes_show_their_last_good_snapshot(rig: Rig, page: Page, monkeypatch) -> None:
+    state = rig.control.current
+    node, lost = list(state.nodes)[:2]
+    entries = (
+        VolumeSnapshot(name="good", node_id=node.id, taken_at=10**18),
+        VolumeSnapshot(name="bad", node_id=node.id, error="no room"),
+        VolumeSnapshot(name="stranded", node_id=lost.id, taken_at=10**18, error="down"),
+    )
+    settings = SnapshotSettings(repository=Repository(location="/backups", password="secret"))
+    rig.control.evolve(
+        [
+            Put(replace(state.cluster, snapshots=settings)),
+            Put(Snapshot(id="s", state="partial", restic_id="r", errors=("no room",), volumes=entries)),
+            Put(new_volume(state, "stranded", lost.id)),
+        ]
+    )
+
+    async def list_nodes(*_, **__) -> catalog.Listing:
+        return catalog.Listing(
+            [catalog.Copy(node, LocalVolume(name=name)) for name in ("good", "bad")], [(lost, "down")]
+        )
+
+    monkeypatch.setattr(catalog, "list_nodes", list_nodes)
+    async with serve(rig) as url:
+        await page.goto(url)
+        await expect(region(page, "Problems")).to_contain_text("Snapshot partial")
+        await go(page, "Volumes")
+        await expect(row(page, "bad")).to_contain_text("Latest failed")
+        await expect(row(page, "good")).not_to_contain_text(re.compile("None|failed"))
+        await expect(page.locator("main")).to_contain_text("Last snapshot of stranded")

@@ -76,6 +76,9 @@ export function volumesView({ signal }) {
       data && error && notice("warn", `This list may be out of date: ${error}`),
       data?.unreachable.length > 0 &&
         notice("warn", `Not listed: the volumes of ${data.unreachable.map((node) => node.name).join(", ")}.`),
+      ...(data?.unreachable ?? [])
+        .flatMap((node) => node.snapshots ?? [])
+        .map((saved) => notice("warn", inline([`Last snapshot of ${saved.name}:`, lastSnapshot(saved)]))),
       h("div.card", data ? table(data.volumes) : loading(error)),
     ];
   };
