@@ -13,8 +13,15 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.snapshots import capture
-from swarmpy.model.commands import ConfigureSnapshots, CreateService, RemoveService, StartSnapshot
+from swarmpy.model.commands import (
+    ConfigureSnapshots,
+    CreateService,
+    RemoveService,
+    StartSnapshot,
+    UpdateService,
+)
 from swarmpy.model.ids import derive_id
+from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, ResticSnapshot
 from swarmpy.plan.snapshots import schedule, status
@@ -284,4 +291,21 @@ def test_a_task_that_restarts_in_the_freeze_is_stored_again_and_a_hung_node_is_g
 
     monkeypatch.setattr(Node, "copy", copy)
     monkeypatch.setattr(capture, "MAX_SILENCE", 10)
+    db.run(scenario)
+
+
+def test_a_command_that_cannot_run_is_a_failure(db, monkeypatch):
+    async def no_writers(_node, _names):
+        return []
+
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        service = (await db.state()).services[derive_id("db")]
+        spec = json.dumps(json.loads(service.spec) | {"Labels": {COMMAND_LABEL: "dump"}})
+        await db.submit(UpdateService(service=service.id, version=service.version, spec=spec))
+        run = await db.snapshot()
+        assert (run.state, "its task is not running" in run.errors[0]) == ("partial", True)
+
+    monkeypatch.setattr(Node, "writers", no_writers)
     db.run(scenario)

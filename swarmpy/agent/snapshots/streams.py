@@ -120,6 +120,8 @@ class _Save:
             if command := self._params.commands.get(writer.service_id):
                 await self._run_command(writer, command)
                 self._methods |= dict.fromkeys(writer.volumes, ss.COMMAND)
+        if any(name not in self._methods for name in self._params.needs_command):
+            raise DisturbedError("the snapshot command cannot run, because its task is not running")
         for volume in volumes:
             if volume.name not in self._methods:
                 await self._choose_method(volume, in_use=any(volume.name in one.volumes for one in writers))

@@ -159,6 +159,7 @@ class Capture:
             repository=self._repository, host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
             volumes=names, freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
+            needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
         )  # fmt: skip
         return _Part(node, params, self._activities)

@@ -40,6 +40,8 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     freeze_timeout: float
     commands: dict[str, str] = {}
     """By service ID, what runs in its tasks instead of a freeze."""
+    needs_command: tuple[str, ...] = ()
+    """The volumes of tasks that have a command and should be running. Without it, they hold an old result."""
     changing: tuple[str, ...] = ()
     """The volumes that changed during an earlier attempt, and are therefore copied."""
 

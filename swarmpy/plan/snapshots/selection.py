@@ -46,6 +46,16 @@ def commands(state: ClusterState) -> dict[str, str]:
     return {key: command for key, command in labelled if command.strip()}
 
 
+def needing_command(state: ClusterState, node_id: str) -> set[str]:
+    """Return the node's volumes that a task with a snapshot command writes to, or is about to."""
+    services = commands(state)
+    tasks = (one for one in state.tasks_on(node_id) if one.service_id in services and not one.job)
+    wanted = (task for task in tasks if task.desired <= TaskState.RUNNING and not task.only_pulls)
+    return {
+        name for task in wanted for name, one in task_volumes(state, task, node_id).items() if one.writable
+    }
+
+
 def excluded_by_mounts(state: ClusterState) -> set[str]:
     """Return the volumes whose mount has the label. The Engine keeps only those of a volume's creation."""
     specs = (service.view.task_template.container for service in state.services)
