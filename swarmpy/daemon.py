@@ -52,7 +52,6 @@ from swarmpy.adapters.notifications.messenger import AppriseMessenger
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.adapters.raft.log import RaftLog
 from swarmpy.adapters.restic import make_restic
 from swarmpy.adapters.routes.host import HAProxyHost
 from swarmpy.adapters.snapshots import FROZEN_FILE
@@ -240,6 +239,8 @@ class SystemDependencies:
         on_empty_log: Callable[[], None],
     ) -> ReplicatedLog:
         """Create the Raft log under `raft/`."""
+        from swarmpy.adapters.raft.log import RaftLog
+
         journal, bulk = self._log_disks
         return RaftLog(
             member_id,

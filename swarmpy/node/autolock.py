@@ -12,14 +12,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from swarmpy.manager.manager import Manager
 from swarmpy.model.errors import ClusterError
 from swarmpy.node.record import has_raft_log
 from swarmpy.pki.identity import NodeIdentity
 from swarmpy.pki.keyring import Keyring
 from swarmpy.ports import Disk, EndpointRequest, JoinResponse, NetworkError, RaftError
 from swarmpy.state.snapshot import ClusterState
+
+if TYPE_CHECKING:
+    from swarmpy.manager.manager import Manager
 
 logger = logging.getLogger(__name__)
 

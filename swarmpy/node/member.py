@@ -9,15 +9,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
-from swarmpy.manager.manager import Manager
-from swarmpy.manager.notifications.parts import NotifierPorts
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
@@ -38,6 +36,9 @@ from swarmpy.ports import Body, ControlPlane, RaftError, RaftRole, ReplicatedLog
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
 from swarmpy.state.snapshot import ClusterState
+
+if TYPE_CHECKING:
+    from swarmpy.manager.manager import Manager
 
 logger = logging.getLogger(__name__)
 
@@ -372,6 +373,9 @@ class ClusterMember:
         )
 
     async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
+        from swarmpy.manager.manager import Manager
+        from swarmpy.manager.notifications.parts import NotifierPorts
+
         store = Store()
         store.watch(self._on_state_change)
         member_id, address = self._raft_member.id, self._address_monitor.current

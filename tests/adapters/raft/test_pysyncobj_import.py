@@ -18,7 +18,7 @@ def printed(module: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def test_inet_ntop_is_restored_after_import() -> None:
+def test_inet_ntop_survives_the_import() -> None:
     assert "TypeError" in printed("pysyncobj").stderr
     assert printed("swarmpy.adapters.raft.consensus.core").stdout == "::1 10.9.8.7\n"
     assert socket.inet_ntop(socket.AF_INET, bytes([10, 9, 8, 7])) == "10.9.8.7"
