@@ -12,9 +12,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import disks as label
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan import features
+from swarmpy.plan.scheduler.filters import lacks_log_driver
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -69,4 +71,14 @@ def _check_new_driver(state: ClusterState, driver: LogDriver) -> None:
         raise FailedPrecondition(
             f"a default log driver needs swarmpy {features.VERSIONS[level]} or later on every node: upgrade "
             f"or remove {', '.join(outdated)}"
+        )
+    lacking = sorted(
+        node.hostname
+        for node in state.nodes
+        if node.status.state is not NodeState.DOWN and lacks_log_driver(node.description, driver.name)
+    )
+    if lacking:
+        raise FailedPrecondition(
+            f"the log driver {driver.name[:64]!r} is not installed on {', '.join(lacking)}, so new tasks "
+            "would fail there: install its plugin, or see the names in 'swarmpy node inspect --pretty'"
         )

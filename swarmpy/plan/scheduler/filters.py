@@ -265,18 +265,26 @@ def _plugin_filter(required: Requirements, info: NodeInfo, service_id: str) -> b
 
 
 def missing_plugins(required: Requirements, description: NodeDescription) -> list[tuple[str, str]]:
-    """Return (type, name) of the missing plugins. Log drivers are not checked if the Engine lists none."""
+    """Return (type, name) of the missing plugins."""
     if not required.volume_drivers and not required.log_driver:
         return []
-    installed = {(kind.lower(), name.removesuffix(":latest")) for kind, name in description.plugins}
-    drivers = [("Volume", name) for name in required.volume_drivers]
-    if required.log_driver and any(kind == "log" for kind, _ in installed):
-        drivers.append(("Log", required.log_driver))
-    return [
-        (kind, name)
-        for kind, name in drivers
-        if (kind.lower(), name.removesuffix(":latest")) not in installed
+    installed = _installed(description, "volume")
+    missing = [
+        ("Volume", name) for name in required.volume_drivers if name.removesuffix(":latest") not in installed
     ]
+    if lacks_log_driver(description, required.log_driver):
+        missing.append(("Log", required.log_driver))
+    return missing
+
+
+def lacks_log_driver(description: NodeDescription, name: str) -> bool:
+    """Return whether a node cannot use this log driver. It is not checked if the Engine lists none."""
+    installed = _installed(description, "log")
+    return bool(installed) and name not in ("", "none") and name.removesuffix(":latest") not in installed
+
+
+def _installed(description: NodeDescription, plugin_type: str) -> set[str]:
+    return {name.removesuffix(":latest") for kind, name in description.plugins if kind.lower() == plugin_type}
 
 
 def _encryption_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:

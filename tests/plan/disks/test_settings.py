@@ -11,7 +11,7 @@ from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.disks import ROTATION_LABEL, THRESHOLD_LABEL
-from swarmpy.model.lifecycle import Role
+from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import User
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan.access.view import View
@@ -59,6 +59,35 @@ def test_older_nodes_are_named() -> None:
         update(Cluster(role=Role.MANAGER), Labels={THRESHOLD_LABEL: "85"})
     with pytest.raises(FailedPrecondition, match="every node: upgrade or remove w1"):
         update(Cluster(), TaskDefaults=SYSLOG)
+
+
+def with_log_drivers(*names: str, state: NodeState = NodeState.READY) -> Cluster:
+    stage = Cluster(feature_level=2)
+    [node] = stage.state.nodes
+    description = replace(node.description, plugins=tuple(("Log", name) for name in names))
+    stage.put(Put(replace(node, description=description, status=replace(node.status, state=state))))
+    return stage
+
+
+def test_a_default_driver_that_a_node_lacks_is_refused() -> None:
+    with pytest.raises(FailedPrecondition, match="'jsonfile' is not installed on w1"):
+        update(with_log_drivers("json-file"), TaskDefaults={"LogDriver": {"Name": "jsonfile"}})
+
+
+@pytest.mark.parametrize(
+    ("name", "state"),
+    [
+        ("json-file", NodeState.READY),
+        ("none", NodeState.READY),
+        ("loki", NodeState.READY),
+        ("loki:latest", NodeState.READY),
+        ("not-yet-installed", NodeState.DOWN),
+    ],
+)
+def test_a_default_driver_that_no_running_node_lacks_is_accepted(name: str, state: NodeState) -> None:
+    stage = with_log_drivers("json-file", "loki:latest", state=state)
+    update(stage, TaskDefaults={"LogDriver": {"Name": name}})
+    assert settings.default_log_driver(stage.state).name == name
 
 
 def test_only_admins_see_the_default_drivers_options() -> None:
