@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -72,6 +73,14 @@ def run(
     if "exit status 0" not in output.splitlines():
         raise MachineError(f"the command in the VM failed:\n{output}")
     return output
+
+
+def run_tests(selection: str, environment: Mapping[str, str]) -> str:
+    """Run pytest with as few imports as possible, since they are slow in the emulator. See `run`."""
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "--color=no", "--assert=plain", "--noconftest"]
+    command += ["-p", "no:cacheprovider", "-p", "asyncio", "-p", "timeout", "-o", "timeout=600", selection]
+    settings = {**environment, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return run(command, settings, modules=("ip_tables", "ip6_tables"), deadline=840)
 
 
 def _initrd(place: Path, work: str) -> Path:

@@ -6,7 +6,6 @@ User-mode Linux has no nftables for IP, so tests/uml covers IPVS only with iptab
 from __future__ import annotations
 
 import re
-import sys
 
 import pytest
 
@@ -17,17 +16,5 @@ pytestmark = [pytest.mark.qemu, pytest.mark.timeout(960)]
 
 def test_half_closed_connections_are_kept() -> None:
     case = "tests/contracts/test_balancer.py::test_half_closed_connection_is_kept"
-    command = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-q",
-        "--tb=short",
-        "--color=no",
-        "--assert=plain",
-        "--noconftest",
-    ]
-    command += ["-p", "no:cacheprovider", "-p", "asyncio", "-p", "timeout", "-o", "timeout=600", case]
-    environment = {"SWARMPY_BALANCER": "ipvs-nftables", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    output = stock_kernel.run(command, environment, modules=("ip_tables", "ip6_tables"), deadline=840)
+    output = stock_kernel.run_tests(case, {"SWARMPY_BALANCER": "ipvs-nftables"})
     assert re.search(r"^6 passed", output, re.MULTILINE), output
