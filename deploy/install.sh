@@ -124,6 +124,9 @@ missing_packages() {
     has restic || echo restic
     has ssh || echo openssh-client
     has haproxy || echo haproxy
+    if ! grep -qs '/wireguard\.ko' "/lib/modules/$(uname -r)"/modules.dep "/lib/modules/$(uname -r)"/modules.builtin; then
+        [ -d /sys/module/wireguard ] || has wireguard-go || echo wireguard-go
+    fi
     ldconfig -p | grep 'libnftables\.so\.1 ' >/dev/null || echo libnftables1
 }
 

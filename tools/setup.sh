@@ -38,6 +38,7 @@ missing_packages() {
     has rsync || echo rsync
     has restic || echo restic
     has haproxy || echo haproxy
+    has wireguard-go || echo wireguard-go
     has_library libnftables.so.1 || echo libnftables1
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then
         echo apparmor

@@ -397,8 +397,8 @@ class Agent:
         await self.attachments.wipe()
         self._reconciler.clear_tables()
         await self._network.routes.wipe()
-        await self._tunnel.wipe()
         await self._reconciler.wipe()
+        await self._tunnel.wipe()
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components

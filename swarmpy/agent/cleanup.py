@@ -11,7 +11,7 @@ import logging
 from contextlib import suppress
 
 from swarmpy.agent.network.engine_networks import remove_engine_networks
-from swarmpy.agent.network.firewall import clear_dataplane
+from swarmpy.agent.network.firewall import clear_dataplane, clear_tunnel
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
 from swarmpy.ports import Engine, EngineError, NetworkPorts, ObservedContainer
 
@@ -83,6 +83,7 @@ async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
         )
         await network_ports.dns.wipe()
         await clear_dataplane(network_ports)
+        await clear_tunnel(network_ports)
         await remove_engine_networks(engine)
     except EngineError as error:
         logger.warning("cleanup after leaving the cluster is incomplete: error=%s", error)

@@ -52,6 +52,8 @@ class Observed:
     rsync: bool = True
     restic: bool = True
     haproxy: bool = True
+    wireguard: bool = True
+    """Whether the kernel has WireGuard, or wireguard-go is installed."""
     buildx: bool | None = None
     """Whether the docker CLI has its buildx plugin. None if that was not checked."""
     engine: Json | None = None
@@ -88,6 +90,7 @@ def findings(seen: Observed) -> list[Finding]:
         _rsync,
         _restic,
         _haproxy,
+        _wireguard,
         _builder,
         _ports,
         _disk,
@@ -203,6 +206,12 @@ def _haproxy(seen: Observed) -> Iterator[Finding]:
     if not seen.haproxy:
         message = f"{haproxy.REQUIREMENT} is not installed, so this node cannot serve routes"
         yield Finding("haproxy", "warning", message, "Install the package haproxy.")
+
+
+def _wireguard(seen: Observed) -> Iterator[Finding]:
+    if not seen.wireguard:
+        message = "the kernel has no WireGuard, so this node cannot join a cluster that uses it"
+        yield Finding("wireguard", "warning", message, "Install the package wireguard-go.")
 
 
 def _rsync(seen: Observed) -> Iterator[Finding]:

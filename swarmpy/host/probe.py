@@ -9,7 +9,7 @@ import pwd
 import re
 import shutil
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from importlib import resources
 from pathlib import Path
@@ -89,8 +89,8 @@ def loadable_modules(root: Path = Path("/")) -> tuple[str, ...]:
     return tuple(name for name in MODULES if name in listed)
 
 
-def missing_modules(root: Path = Path("/")) -> frozenset[str] | None:
-    """Return the `MODULES` that are neither built in nor loadable, or None if that cannot be determined."""
+def missing_modules(root: Path = Path("/"), modules: Mapping[str, str] = MODULES) -> frozenset[str] | None:
+    """Return the `modules` that are neither built in nor loadable, or None if that cannot be determined."""
     release = os.uname().release
     config = _text(root / "proc/config.gz") or _text(root / f"boot/config-{release}")
     listed = _listed_modules(root, "modules.dep") | _listed_modules(root, "modules.builtin")
@@ -98,9 +98,14 @@ def missing_modules(root: Path = Path("/")) -> frozenset[str] | None:
         return None
     return frozenset(
         name
-        for name, symbol in MODULES.items()
+        for name, symbol in modules.items()
         if not (name in listed or f"\nCONFIG_{symbol}=y\n" in config or (root / "sys/module" / name).exists())
     )
+
+
+def has_wireguard() -> bool:
+    """Return whether the kernel may have WireGuard, or wireguard-go is installed."""
+    return not missing_modules(modules={"wireguard": "WIREGUARD"}) or bool(shutil.which("wireguard-go"))
 
 
 def _listed_modules(root: Path, index: str) -> set[str]:

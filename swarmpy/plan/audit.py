@@ -16,6 +16,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
+from swarmpy.model.network.tunnels import UnderlayChange
 from swarmpy.model.objects import (
     AnyObject,
     Certificate,
@@ -323,6 +324,10 @@ def _node(old: Node | None, new: Node | None, command: c.AnyCommand | None) -> I
         yield AuditEntry("node down", {**fields, "reason": new.status.message}, warning=True)
     elif (old.status.state, new.status.state) == (NodeState.DOWN, NodeState.READY):
         yield AuditEntry("node ready again", fields)
+    elif old.tunnel and new.tunnel and old.tunnel.retired_key != new.tunnel.retired_key:
+        yield AuditEntry("tunnel key retired", {**fields, "key": new.tunnel.retired_key})
+    elif old.tunnel and new.tunnel and old.tunnel.public_key != new.tunnel.public_key:
+        yield AuditEntry("tunnel key accepted", {**fields, "key": new.tunnel.public_key})
 
 
 def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
@@ -341,9 +346,23 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
     if new.api is not None and "api" in differing:
         rotated = old.api is not None and old.api.cert != new.api.cert
         yield AuditEntry("API listener updated", {"port": new.api.port, "root_rotated": rotated or None})
+    if "underlay_change" in differing:
+        yield from _underlay(old.underlay_change, new.underlay_change)
+        differing = [name for name in differing if name not in ("underlay_change", "wireguard")]
     others = [name for name in differing if name not in _CLUSTER_BOOKKEEPING | _CLUSTER_FIELDS_WITH_LINES]
     if changed := [*changed_fields(_swarm_spec(old), _swarm_spec(new)), *others]:
         yield AuditEntry("cluster updated", {"changed": ",".join(changed)})
+
+
+def _underlay(old: UnderlayChange | None, new: UnderlayChange | None) -> Iterator[AuditEntry]:
+    if new is not None and new.errors:
+        yield AuditEntry(
+            "underlay check failed", {"underlay": new.target, "error": new.errors[0]}, warning=True
+        )
+    elif new is not None:
+        yield AuditEntry("underlay check started", {"underlay": new.target})
+    elif old is not None and not old.errors:
+        yield AuditEntry("underlay changed", {"underlay": old.target})
 
 
 def _certificate(old: Any, new: Any) -> Iterator[AuditEntry]:

@@ -27,7 +27,7 @@ from tests.contracts.netlab import ip
 from tests.contracts.tunnel_lab import TunnelLab
 from tests.plan.harness import make_cluster, make_node
 
-pytestmark = [pytest.mark.root, pytest.mark.full, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wireguard, pytest.mark.full, pytest.mark.timeout(900)]
 
 SETTINGS = WireGuard(subnet="198.19.0.0/20", active=True)
 ROUTER = """table ip router {{
@@ -61,7 +61,9 @@ class Sites:
             space, local = self.spaces.setdefault(name, lab.space(name)), f"192.168.1.{next(self._hosts)}"
             lab.plug(space, "eth0", lan, f"{local}/24")
             self.ip(name, "route add default via 192.168.1.1")
-            host = HostUsage(addresses=(HostAddress("eth0", local),), routes=(HostRoute("192.168.1.0/24", "eth0"),))
+            host = HostUsage(
+                addresses=(HostAddress("eth0", local),), routes=(HostRoute("192.168.1.0/24", "eth0"),)
+            )
             node = make_node(name, role=Role.MANAGER if name[0] == "m" else Role.WORKER, host=host)
             node = replace(node, id=name, status=replace(node.status, address=public))
             self.commit([Put(admission.with_tunnel(self.state, SETTINGS, node))])
@@ -104,7 +106,9 @@ class Sites:
         return next((one for one in peers if one.node_id == peer), PeerReport(node_id=peer))
 
     def works(self, *names: str, relay: str = "") -> bool:
-        return all(self.seen(*pair).connected and self.seen(*pair).relay == relay for pair in permutations(names, 2))
+        return all(
+            self.seen(*pair).connected and self.seen(*pair).relay == relay for pair in permutations(names, 2)
+        )
 
     async def until(self, what: str, condition: Callable[[], bool], *, leader: bool = True) -> None:
         started = time.monotonic()
@@ -141,9 +145,8 @@ async def test_direct_paths_are_found_and_heal(sites: Sites) -> None:
 
     sites.ip("r3", "addr flush wan")
     sites.ip("r3", "addr add 10.200.0.33/24 dev wan")
-    await sites.until("new public address, relayed", lambda: sites.works("w1", "w3", relay="m1"))
+    await sites.until("new address", lambda: sites.seen("w1", "w3").endpoint.startswith("10.200.0.33:"))
     await sites.until("direct again", lambda: sites.works(*everyone))
-    assert sites.seen("w1", "w3").endpoint.startswith("10.200.0.33:")
 
     old = {tunnel.public_key for _, tunnel in config.members(sites.state)}
     sites.commit(admission.retire_keys(sites.state))
@@ -170,10 +173,14 @@ async def test_relay_fails_over_and_the_mtu_follows(sites: Sites) -> None:
     await sites.site(2, "m2")
     await sites.site(3, "w1", options="fully-random")
     await sites.site(4, "w2", options="fully-random")
-    sites.nft("r4", "add chain ip router small { type filter hook forward priority 0; meta length > 1200 drop; }")
+    sites.nft(
+        "r4", "add chain ip router small { type filter hook forward priority 0; meta length > 1200 drop; }"
+    )
     await sites.until("relayed", lambda: any(sites.works("w1", "w2", relay=one) for one in ("m1", "m2")))
     await sites.until("MTU", lambda: sites.agents["w1"][0].config.mtu == 1136)  # 1200 - 60, rounded down
-    await sites.until("both managers", lambda: sites.works("m1", "m2", "w1") and sites.works("m1", "m2", "w2"))
+    await sites.until(
+        "both managers", lambda: sites.works("m1", "m2", "w1") and sites.works("m1", "m2", "w2")
+    )
 
     failed = sites.seen("w1", "w2").relay
     await sites.stop(failed)

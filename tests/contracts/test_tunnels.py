@@ -25,7 +25,7 @@ from swarmpy.ports import FirewallTable, NetworkError
 from tests.contracts.netlab import ip
 from tests.contracts.tunnel_lab import BACKEND, TunnelLab
 
-pytestmark = pytest.mark.root
+pytestmark = pytest.mark.wireguard
 
 SETTINGS = WireGuard(subnet="198.19.0.0/20", active=True)
 VXLAN, PROBES, OTHER_PORT = 4789, 7946, 2222
@@ -51,7 +51,9 @@ class Host:
 
     def as_peer(self, *relayed: Host, direct: bool = True, dial: bool = True) -> DevicePeer:
         addresses = {self.probe_address, *(one.address for one in relayed), *[self.address] * direct}
-        return DevicePeer(self.public_key, frozenset(addresses), f"{self.lan}:{SETTINGS.port}" if dial else "")
+        return DevicePeer(
+            self.public_key, frozenset(addresses), f"{self.lan}:{SETTINGS.port}" if dial else ""
+        )
 
     async def apply(self, *peers: DevicePeer):
         return await self.port.apply(TunnelTable(self.config, self.key, peers))
@@ -189,8 +191,8 @@ async def test_many_peers_are_read_back(net: Net) -> None:
 
 async def test_a_relay_forwards_despite_the_other_firewalls(net: Net) -> None:
     a, b, relay = net.a, net.b, net.c
-    command = ["ip", "netns", "exec", net.lab.name(relay.space), "iptables", "-P", "FORWARD", "DROP"]
-    subprocess.run(command, check=True)
+    for space, policy in ((relay.space, "-P FORWARD DROP"), (b.space, "-A INPUT ! -i eth0 -j DROP")):
+        subprocess.run(["ip", "netns", "exec", net.lab.name(space), "iptables", *policy.split()], check=True)
     await NftFirewall(relay.space).apply(FirewallTable(relay.address, VXLAN, 0, (b.address,)))
     await relay.apply(a.as_peer(dial=False), b.as_peer(dial=False))
     await b.apply(relay.as_peer(a), a.as_peer(direct=False, dial=False))
@@ -251,7 +253,9 @@ async def test_probes_exceed_the_clusters_mtu_and_traffic_is_fragmented_to_it(ne
     net.a.config, net.b.config = (replace(one.config, mtu=1104) for one in (net.a, net.b))
     a, b = await net.pair()
     await a.answered(Echo(b.probe_address, 1420))
-    drop = "table inet path { chain c { type filter hook prerouting priority -500; meta length > 1180 drop; }; }"
+    drop = (
+        "table inet path { chain c { type filter hook prerouting priority -500; meta length > 1180 drop; }; }"
+    )
     run_in_netns(b.space, libnftables.run, drop)
     fits, too_large = Echo(b.probe_address, 1120), Echo(b.probe_address, 1136)
     assert await a.answered(too_large, fits) == {fits}

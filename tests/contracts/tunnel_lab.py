@@ -25,7 +25,9 @@ _PRIVATE_RUN = 'mount -t tmpfs run /run && ln -s "$0" /run/wireguard && exec "$@
 class TunnelLab(Lab):
     def __init__(self) -> None:
         super().__init__()
-        self.directory = Path(tempfile.mkdtemp(prefix="swarmpy-wg-", dir=None if BACKEND == "kernel" else "/tmp"))
+        self.directory = Path(
+            tempfile.mkdtemp(prefix="swarmpy-wg-", dir=None if BACKEND == "kernel" else "/tmp")
+        )
         self._ports: list[WireGuardTunnels] = []
 
     def backend(self, space: str) -> Backend:
@@ -33,7 +35,9 @@ class TunnelLab(Lab):
             return KernelBackend(DEVICE)
         sockets = self.directory / self.name(space)
         sockets.mkdir(exist_ok=True)
-        return UserspaceBackend(DEVICE, sockets, ("unshare", "--mount", "sh", "-c", _PRIVATE_RUN, str(sockets)))
+        return UserspaceBackend(
+            DEVICE, sockets, ("unshare", "--mount", "sh", "-c", _PRIVATE_RUN, str(sockets))
+        )
 
     def tunnels(self, space: str) -> WireGuardTunnels:
         """Return a new adapter for the namespace, as after a restart of its daemon."""

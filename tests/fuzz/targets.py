@@ -42,6 +42,7 @@ from swarmpy.adapters.routes import runtime as proxy_runtime
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
+from swarmpy.adapters.wireguard import userspace as wireguard_go
 from swarmpy.api import backup_file
 from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
@@ -84,6 +85,7 @@ from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
+from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
@@ -777,6 +779,23 @@ def rule_sets(text: str) -> None:
 
 def _joined(*pieces: str) -> st.SearchStrategy[str]:
     return st.lists(st.sampled_from(pieces) | st.text(max_size=2), max_size=20).map("".join)
+
+
+@target(_joined("10.0.0.1", "[", "]", "fd00::1", "%eth0", ":", "51820", "²"))
+def tunnel_endpoints(text: str) -> None:
+    try:
+        parsed = tunnels.split_endpoint(text)
+    except ValueError:
+        return
+    assert tunnels.split_endpoint(tunnels.join_endpoint(*parsed)) == parsed
+
+
+@target(
+    _joined("\n", "public_key=", "private_key=", "ab" * 32, "listen_port=", "1", "allowed_ip=", "endpoint=")
+)
+def wireguard_go_replies(text: str) -> None:
+    with suppress(ValueError):
+        assert len(wireguard_go.parse_state(text.split("\n")).peers) <= text.count("public_key")
 
 
 _OPERANDS = st.sampled_from(

@@ -99,6 +99,7 @@ def test_healthy_host_passes_before_and_after_joining() -> None:
         (replace(NOT_IN_CLUSTER, kernel="4.19.0"), "kernel", "error", "5.10"),
         (replace(NOT_IN_CLUSTER, libnftables=False), "kernel", "error", "libnftables1"),
         (replace(NOT_IN_CLUSTER, haproxy=False), "haproxy", "warning", "Install the package haproxy"),
+        (replace(NOT_IN_CLUSTER, wireguard=False), "wireguard", "warning", "package wireguard-go"),
         (replace(NOT_IN_CLUSTER, restic=False), "restic", "warning", "Install the package restic"),
         (replace(NOT_IN_CLUSTER, rsync=False), "rsync", "warning", "Install the package rsync"),
         (replace(NOT_IN_CLUSTER, missing_modules=frozenset({"vxlan"})), "kernel", "error", "vxlan"),

@@ -77,7 +77,16 @@ def run(
 
 def run_tests(selection: str, environment: Mapping[str, str]) -> str:
     """Run pytest with as few imports as possible, since they are slow in the emulator. See `run`."""
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "--color=no", "--assert=plain", "--noconftest"]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "--tb=short",
+        "--color=no",
+        "--assert=plain",
+        "--noconftest",
+    ]
     command += ["-p", "no:cacheprovider", "-p", "asyncio", "-p", "timeout", "-o", "timeout=600", selection]
     settings = {**environment, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return run(command, settings, modules=("ip_tables", "ip6_tables"), deadline=840)

@@ -29,7 +29,7 @@ NAME = "swarmpy_tunnel"
 TABLE = f"inet {NAME}"
 _PRIORITY = -310
 """After reassembly, and before connection tracking and the VXLAN firewall."""
-_RELAY_RULE = ("FORWARD", "-i", DEVICE, "-o", DEVICE, "-j", "ACCEPT")
+_RECEIVE_RULE, _RELAY_RULE = ("INPUT", "-i", DEVICE), ("FORWARD", "-i", DEVICE, "-o", DEVICE)
 
 
 def render(config: TunnelConfig) -> str:
@@ -90,15 +90,21 @@ def remove() -> None:
         libnftables.run(f"delete table {TABLE}\n")
 
 
-def allow_relaying(allowed: bool) -> None:
-    """Add or remove an exception to the Engine's FORWARD policy, which no other table can override."""
+def set_exceptions(*, receive: bool, relay: bool) -> None:
+    """Add or remove the tunnel's accept rules in iptables, whose drops no other table can override.
+
+    The Engine drops forwarded packets, and a host firewall such as ufw incoming ones. Our table has filtered
+    both by then. Raises NetworkError.
+    """
     program = shutil.which("iptables", path=SEARCH_PATH)
     if program is None:
         return
 
-    def run(action: str) -> subprocess.CompletedProcess[str]:
-        command = [program, "-w", "2", action, *_RELAY_RULE]
+    def run(action: str, rule: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
+        command = [program, "-w", "2", action, *rule, "-j", "ACCEPT"]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
-    if (run("-C").returncode == 0) != allowed and (result := run("-I" if allowed else "-D")).returncode:
-        raise NetworkError(f"iptables rejected the rule for relayed traffic: {result.stderr.strip()}")
+    for rule, wanted in ((_RECEIVE_RULE, receive), (_RELAY_RULE, relay)):
+        is_present = run("-C", rule).returncode == 0
+        if is_present != wanted and (result := run("-I" if wanted else "-D", rule)).returncode:
+            raise NetworkError(f"iptables rejected a rule for the tunnel: {result.stderr.strip()}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import socket
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
@@ -45,6 +46,8 @@ MISSING = (
     "this kernel has no WireGuard, and wireguard-go is not installed: use a kernel with the module "
     "wireguard, or install the package wireguard-go"
 )
+IPTABLES_INTERVAL = 10.0
+"""Seconds between checks of the rules in iptables, each of which starts processes."""
 _IP_MTU, _IPV6_MTU = 14, 24  # linux/in.h, linux/in6.h
 
 
@@ -58,7 +61,7 @@ class WireGuardTunnels:
         """Held by the worker thread, which goes on when its caller is cancelled."""
         self._link: tuple[object, ...] = ()
         """What the link was last set up for."""
-        self._was_relay = True
+        self._exceptions: tuple[object, ...] = ()
         self._echoes: EchoSocket | None = None
         self._plain: PlainTest | None = None
 
@@ -134,10 +137,11 @@ class WireGuardTunnels:
         if changes := list(_peer_changes(state.peers, table.peers)):
             backend.change_peers(changes)
             state = backend.read() or DeviceState()
-        if config.is_relay or self._was_relay:
-            routes.write_sysctl(f"ipv4/conf/{DEVICE}/forwarding", str(int(config.is_relay)))
-            firewall.allow_relaying(config.is_relay)
-            self._was_relay = config.is_relay
+        if config.is_relay:  # only for packets from this device
+            routes.write_sysctl(f"ipv4/conf/{DEVICE}/forwarding", "1")
+        if (exceptions := (config.is_relay, time.monotonic() // IPTABLES_INTERVAL)) != self._exceptions:
+            firewall.set_exceptions(receive=True, relay=config.is_relay)
+            self._exceptions = exceptions
         return ObservedTunnel(backend.name, state.peers)
 
     def _ensure_link(self, config: TunnelConfig) -> None:
@@ -168,8 +172,9 @@ class WireGuardTunnels:
 
     def _clear(self) -> None:
         _delete_link()
-        firewall.allow_relaying(False)
+        self._exceptions = ()
         firewall.remove()
+        firewall.set_exceptions(receive=False, relay=False)
 
     # ------------------------------------------------------------ probes
 

@@ -94,13 +94,17 @@ async def clear_dataplane(ports: NetworkPorts) -> None:
         if await _try_clear(ports.overlay.clear):
             await _try_clear(ports.firewall.clear)
             await _try_clear(ports.ipsec.clear)
-            if ports.tunnels is not None and ports.has_tunnel():
-                await _try_clear(ports.tunnels().clear)
             return
         await asyncio.sleep(CLEAR_RETRY_INTERVAL)
     logger.warning(
         "keeping VXLAN firewall and IPsec: overlay links could not be removed and would be unprotected"
     )
+
+
+async def clear_tunnel(ports: NetworkPorts) -> None:
+    """Remove a WireGuard tunnel that no agent looks after, logging failures."""
+    if ports.tunnels is not None:
+        await _try_clear(ports.tunnels().clear)
 
 
 async def _try_clear(clear: Callable[[], Awaitable[None]]) -> bool:

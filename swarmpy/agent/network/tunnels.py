@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 
 from msgspec.structs import replace
 
@@ -31,6 +32,10 @@ logger = logging.getLogger(__name__)
 
 VERIFY_ROUNDS = 5
 """Rounds between inspections of the device while all paths work."""
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 class TunnelReconciler:
@@ -57,16 +62,16 @@ class TunnelReconciler:
         """By node ID, the MTU ceiling of each peer that was probed in the last round."""
         self._observed, self._problem, self._heard = ObservedTunnel(), "", set[str]()
         self._backoff, self._wake = Backoff(logger), asyncio.Event()
-        self._is_removed = False
+        self._is_removed, self._apply_at = False, inf
 
     async def restore(self) -> None:
         """Bring the saved tunnel up, and with it the firewall, before any overlay is set up."""
         saved = await self._disk.run_blocking(lambda: journal.load_tunnel(self._disk))
         self._keys = {tunnel_keys.public_key(key): key for key in saved.keys}
         if (config := saved.config) is not None:
-            self._paths = {
-                peer.node_id: p.new_path(peer, saved.endpoints.get(peer.node_id, "")) for peer in config.peers
-            }
+            for peer in config.peers:  # the device may still have their sessions, so none is held back
+                path = p.new_path(peer, saved.endpoints.get(peer.node_id, ""))
+                self._paths[peer.node_id] = p.with_keys(path, peer, config.public_key, -inf)
             self.update(config)
             await self._apply(config)
 
@@ -76,30 +81,32 @@ class TunnelReconciler:
             self._port.end_plain_test()  # now, because the peer monitor is about to need its port
             self._heard = set()
         if config != self.config:
-            peers = config.peers if config else ()
-            self._paths = {one.node_id: self._paths.get(one.node_id) or p.new_path(one, "") for one in peers}
-            self.config = config
+            known, self._paths, self.config = self._paths, {}, config
+            for peer in config.peers if config else ():
+                path = known.get(peer.node_id) or p.new_path(peer, "")
+                self._paths[peer.node_id] = p.with_keys(
+                    path, peer, config.public_key if config else "", _now()
+                )
+            self._apply_at = -inf if config else inf
             self._wake.set()
 
     async def run(self) -> None:
         """Reconcile until cancelled. The tunnel is left in place."""
-        clock = asyncio.get_running_loop().time
-        rounds, due = 0, clock()
+        rounds, due = 0, _now()
         try:
             while True:
-                changed = self._wake.is_set()
                 self._wake.clear()
+                if is_round := _now() >= due:
+                    rounds, due = rounds + 1, _now() + p.ROUND_SECONDS
                 if (config := self.config) is None:
                     await self.remove()
-                elif clock() < due:
-                    await self._reconcile(config)
+                elif is_round:
+                    await self._probe(config, verify=rounds % VERIFY_ROUNDS == 0)
                 else:
-                    rounds, due = rounds + 1, clock() + p.ROUND_SECONDS
-                    await self._probe(config, verify=changed or rounds % VERIFY_ROUNDS == 0)
+                    await self._reconcile(config)
                 self._publish()
                 with suppress(TimeoutError):
-                    idle = None if self._is_removed else clock() + p.ROUND_SECONDS
-                    async with asyncio.timeout_at(due if config else idle):
+                    async with asyncio.timeout_at(None if self._is_removed else min(due, self._apply_at)):
                         await self._wake.wait()
         finally:
             self._port.close()
@@ -124,7 +131,11 @@ class TunnelReconciler:
         await self._save(config)
 
     async def _apply(self, config: TunnelConfig) -> None:
-        self._is_removed, peers = False, p.device_peers(config, self._paths)
+        now, self._is_removed = _now(), False
+        peers = p.device_peers(config, self._paths, now)
+        self._apply_at = min(
+            (one.held_until for one in self._paths.values() if one.held_until > now), default=inf
+        )
         try:
             key = await self._choose_key(config)
             self._observed = await self._port.apply(TunnelTable(replace(config, peers=()), key, peers))
@@ -181,7 +192,7 @@ class TunnelReconciler:
                 verify |= updated.direct.streak <= 1
                 if updated.direct.up != path.direct.up:
                     logger.info("direct tunnel path changed: peer=%s up=%s", peer.node_id, updated.direct.up)
-        if verify or self._problem:
+        if verify or self._problem or self._apply_at <= _now():
             await self._reconcile(config)
         self._ceilings, echoes = {}, []
         for peer, path in self._known(config):

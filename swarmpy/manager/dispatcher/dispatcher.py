@@ -237,9 +237,7 @@ class Dispatcher:
 
         self._tunnel_reported.set()
         if self._sessions and (self._tunnel_task is None or self._tunnel_task.done()):
-            loop = follow_tunnels(
-                self._sessions, self._state, self._submit, self._clock, self._tunnel_reported
-            )
+            loop = follow_tunnels(self._sessions, self._state, self._submit, self._tunnel_reported)
             self._tunnel_task = asyncio.create_task(loop, name="tunnels")
 
     def _tunnel_config(self, state: ClusterState, node: Node | None) -> TunnelConfig | None:

@@ -15,7 +15,7 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model.commands import ReportTunnels
 from swarmpy.model.errors import ClusterError
 from swarmpy.plan.tunnels.admission import follow_reports
-from swarmpy.ports import Clock
+from swarmpy.plan.tunnels.switching import is_checking
 from swarmpy.state.snapshot import ClusterState
 
 logger = logging.getLogger(__name__)
@@ -28,17 +28,17 @@ async def follow_tunnels(
     sessions: Mapping[str, Session],
     state: Callable[[], ClusterState],
     submit: Submit,
-    clock: Clock,
     reported: asyncio.Event,
 ) -> None:
     """Commit what the sessions' reports call for, until the cluster has no tunnel any more."""
     while (cluster := state().cluster) is not None and cluster.wireguard is not None:
         reported.clear()
         reports = {key: one.tunnel for key, one in sessions.items() if one.tunnel and not one.suspect}
-        if follow_reports(clock.now(), state(), reports):
+        if has_changes := bool(follow_reports(0, state(), reports)):
+            reported.set()  # one decision may enable the next
+        if has_changes or is_checking(cluster):  # only the writer knows whether a check has run out of time
             try:
                 await submit(ReportTunnels(reports=reports))
-                reported.set()  # one decision may enable the next
             except ClusterError as error:
                 logger.info("cannot record tunnel paths: error=%s", error)
         await asyncio.sleep(MIN_INTERVAL)

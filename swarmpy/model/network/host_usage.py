@@ -9,6 +9,8 @@ import msgspec
 
 MAX_PORTS, MAX_ADDRESSES, MAX_ROUTES = 256, 128, 128
 """Maximum entries of each kind per node."""
+NOT_A_LAN = ("docker", "br-", "veth", "lo", "virbr", "tailscale", "wg", "tun", "zt")
+"""Name prefixes of interfaces that lead only to local guests, or into a tunnel."""
 
 
 class HostPort(msgspec.Struct, frozen=True, order=True, gc=False):
@@ -44,3 +46,9 @@ class HostUsage(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     ports: tuple[HostPort, ...] = ()
     addresses: tuple[HostAddress, ...] = ()
     routes: tuple[HostRoute, ...] = ()
+
+    @property
+    def lan_addresses(self) -> list[str]:
+        """The IPv4 addresses at which neighbouring machines may reach the host."""
+        on_lan = (item.address for item in self.addresses if not item.interface.startswith(NOT_A_LAN))
+        return [address for address in on_lan if ":" not in address]

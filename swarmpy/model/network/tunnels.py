@@ -84,6 +84,8 @@ class TunnelPeer(msgspec.Struct, frozen=True, kw_only=True):
     """The endpoints to try, best first."""
     relay: str = ""
     """The ID of the node that relays the pair's traffic, or "" for the direct path."""
+    goes_first: bool = False
+    """Whether it gets a head start with a new key, so that the two ends' handshakes do not cross."""
     plain_address: str = ""
     """Its VXLAN address without the tunnel. Set only while a switch to the plain underlay is checked."""
 

@@ -131,7 +131,12 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         updated = ca_rotation.start(state, updated, command.root_rotation)
     elif updated.view.ca_config.rotations not in (0, cluster.view.ca_config.rotations):
         ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
-    return [Put(updated, "swarm update")], Result(id=cluster.id)
+    changes: list[Change] = [Put(updated, "swarm update")]
+    if command.root_rotation is not None and cluster.wireguard is not None:
+        from swarmpy.plan.tunnels.admission import retire_keys
+
+        changes += retire_keys(state)
+    return changes, Result(id=cluster.id)
 
 
 def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cluster:

@@ -50,3 +50,17 @@ def is_usable(node: Node | None) -> bool:
 def awaited_nodes(state: ClusterState) -> list[Node]:
     """Return the nodes that are not down, but whose tasks are known only from a restored backup."""
     return [node for node in state.nodes.rows.values() if node.description.unconfirmed and is_reachable(node)]
+
+
+def has_same_address(one: Node, other: Node) -> bool:
+    """Return whether two nodes have an address that only one machine can have at a time.
+
+    All nodes behind a router share its public address, so their addresses on the LAN must match too.
+    """
+    if one.status.address != other.status.address:
+        return False
+    if other.tunnel is None or any(
+        item.address == other.status.address for item in other.host_usage.addresses
+    ):
+        return True
+    return not set(one.host_usage.lan_addresses).isdisjoint(other.host_usage.lan_addresses)

@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.plan.problems import certificates, disks, nodes, receivers, restores, services, snapshots, users
+from swarmpy.plan.problems import (
+    certificates,
+    disks,
+    nodes,
+    receivers,
+    restores,
+    services,
+    snapshots,
+    tunnels,
+    users,
+)
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
 Source = Callable[[Facts], Iterable[Problem]]
@@ -13,6 +23,7 @@ PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
     disks.disk_problems,
+    tunnels.tunnel_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,

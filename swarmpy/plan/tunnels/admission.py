@@ -102,7 +102,7 @@ def _update(now: int, state: ClusterState, cluster: Cluster, spec: UnderlaySpec)
         )
     if current is not None and spec.mtu is not None:
         current = replace(current, mtu=_mtu(spec.mtu))
-    updated = replace(cluster, wireguard=current, underlay_change=None)
+    updated = replace(cluster, wireguard=current)
     return [Put(updated, "swarm update")] if updated != cluster else []
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import MESSAGE_LEFT, Role
 from swarmpy.model.network import addressing
+from swarmpy.model.network.host_usage import NOT_A_LAN
 from swarmpy.model.network.tunnels import DEFAULT_MTU, Tunnel, TunnelConfig, TunnelPeer, join_endpoint
 from swarmpy.model.objects import Node
 from swarmpy.plan.tunnels.addresses import probe_address
 from swarmpy.state.snapshot import ClusterState
 
-NOT_A_LAN = ("docker", "br-", "veth", "lo", "virbr", "tailscale", "wg", "tun", "zt")
-"""Name prefixes of interfaces that lead only to local guests, or into another tunnel."""
 MAX_LAN_CANDIDATES = 2
 
 
@@ -46,6 +45,7 @@ def build(state: ClusterState, node: Node) -> TunnelConfig | None:
             probe_address=probe_address(tunnel.address, settings.subnet),
             candidates=candidates(node, peer, settings.port),
             relay=relay if (relay := relay_of(node, peer)) in keyed else "",
+            goes_first=_reachability(peer) > _reachability(node),
             plain_address=peer.plain_vtep if tests_plain else "",
         )
         for peer, tunnel in keyed.values()
@@ -65,6 +65,12 @@ def build(state: ClusterState, node: Node) -> TunnelConfig | None:
     )
 
 
+def _reachability(node: Node) -> tuple[bool, bool, str]:
+    """Order nodes by how likely they are to receive an unsolicited handshake."""
+    is_local = any(item.address == node.status.address for item in node.host_usage.addresses)
+    return node.role is Role.MANAGER, is_local, node.id
+
+
 def candidates(node: Node, peer: Node, port: int) -> tuple[str, ...]:
     """Return the endpoints at which `node` may reach `peer`, best first."""
     hosts = (peer.data_address, *_lan_addresses(node, peer)[:MAX_LAN_CANDIDATES])
@@ -80,11 +86,7 @@ def _lan_addresses(node: Node, peer: Node) -> list[str]:
     """Return the peer's IPv4 addresses that may be on the node's LAN. Only a handshake can tell."""
     own = {item.address for item in node.host_usage.addresses}
     subnets = [item.subnet for item in node.host_usage.routes if not item.interface.startswith(NOT_A_LAN)]
-    offered = [
-        item.address
-        for item in peer.host_usage.addresses
-        if ":" not in item.address and item.address not in own and not item.interface.startswith(NOT_A_LAN)
-    ]
+    offered = [address for address in peer.host_usage.lan_addresses if address not in own]
     routed = [address for address in offered if any(addressing.in_subnet(address, one) for one in subnets)]
     behind_one_router = node.status.address == peer.status.address
     return routed or (offered if behind_one_router else [])

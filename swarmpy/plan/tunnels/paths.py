@@ -42,7 +42,7 @@ def plan(state: ClusterState, reports: Reports) -> list[Change]:
         updated = replace(tunnel, endpoint=view.public_endpoint(node, tunnel), relays=view.relays(node))
         if (report := reports.get(node.id)) is not None:
             problem = "".join(filter(str.isprintable, report.problem[:MAX_PROBLEM_LENGTH]))
-            updated = replace(updated, problem=problem, mtu=view.mtu(node, tunnel))
+            updated = replace(updated, problem=problem or view.isolation(node), mtu=view.mtu(node, tunnel))
             updated = _with_key(updated, report.public_key, keys)
             keys.add(updated.public_key)
         if updated != tunnel:
@@ -71,6 +71,7 @@ class Connectivity:
 
     def __init__(self, state: ClusterState, reports: Reports) -> None:
         self.members = members(state)
+        self._port = state.cluster.wireguard.port if state.cluster and state.cluster.wireguard else 0
         self._nodes = {node.id: node for node, _ in self.members}
         self._managers = [key for key, node in self._nodes.items() if node.role is Role.MANAGER]
         self._seen = {
@@ -111,6 +112,15 @@ class Connectivity:
     def _has_lost(self, end: str, relay: str) -> bool:
         seen = self.seen(end, relay)
         return (seen is not None and not seen.direct) or bool(relay_of(self._nodes[end], self._nodes[relay]))
+
+    def isolation(self, node: Node) -> str:
+        """Return a message if the node reaches no other node, although a manager's tunnel is running."""
+        others = [self.seen(node.id, key) for key in self._nodes if key != node.id]
+        if any(seen and seen.direct for seen in others):
+            return ""
+        if not any(self.seen(key, node.id) and self.seen(node.id, key) for key in self._managers):
+            return ""
+        return f"no manager answers through the tunnel: allow UDP port {self._port} from this node to them"
 
     def public_endpoint(self, node: Node, tunnel: Tunnel) -> str:
         """Return where the node's NAT maps its port. Workers are believed only if no manager sees a NAT."""

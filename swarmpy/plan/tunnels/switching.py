@@ -26,6 +26,11 @@ CHECK_TIMEOUT = {"wireguard": 45 * SECOND, "plain": 15 * SECOND}
 MAX_ERRORS = 10
 
 
+def is_checking(cluster: Cluster) -> bool:
+    """Return whether the paths for a switch are being checked."""
+    return cluster.underlay_change is not None and not cluster.underlay_change.errors
+
+
 def to_wireguard(now: int, state: ClusterState, cluster: Cluster, settings: WireGuard) -> list[Change]:
     """Give every node a tunnel that carries only probes so far. Raises FailedPrecondition."""
     nodes = _ready_nodes(state)

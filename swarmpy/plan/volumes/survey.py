@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Service, Task, Volume
 from swarmpy.model.streams.volumes import LocalVolume, Mark, MarkParams
 from swarmpy.plan import features
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.mounts import (
     is_external,
@@ -180,7 +180,7 @@ class _Copies:
         if is_reachable(lost) or copy.empty or node.hostname != old.node_name:
             return False
         if lost is not None:
-            return lost.status.address == node.status.address
+            return has_same_address(lost, node)
         return copy.mark is not None and copy.mark.node == old.node_id
 
     def _replay_marks(self) -> None:

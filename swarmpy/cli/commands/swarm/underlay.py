@@ -33,8 +33,10 @@ def confirm_created(client: Client, parsed: ParsedArgs) -> None:
 
 def apply(client: Client, parsed: ParsedArgs) -> None:
     """Send the flags that were given, and wait until they have taken effect. Raises CommandError."""
-    if (spec := read_spec(parsed)) and (change := client.call("POST", PATH, spec)["Change"]):
-        _await_switch(client, change["Target"])
+    if spec := read_spec(parsed):
+        status = client.call("POST", PATH, spec)
+        if spec.get("Mode", status["Mode"]) != status["Mode"]:
+            _await_switch(client, spec["Mode"])
     if parsed.get_bool("wireguard-rotate-keys"):
         client.call("POST", f"{PATH}/rotate-keys")
         status = _poll(client, lambda status: not _rotating(status), ROTATION_TIMEOUT)

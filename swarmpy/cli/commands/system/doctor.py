@@ -132,6 +132,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
         restic=restic.is_suitable(probe.output("restic", "version") or ""),
         haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
+        wireguard=probe.has_wireguard(),
         buildx=probe.output("docker", "buildx", "version") is not None,
         engine=engine,
         engine_error=engine_error,

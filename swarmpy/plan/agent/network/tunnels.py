@@ -25,6 +25,10 @@ LOST_AFTER, BACK_AFTER = 4, 3
 """Consecutive rounds without a reply after which a path is lost, and with one after which it is back."""
 ENDPOINT_ROUNDS = 7
 """Rounds for which an endpoint is tried. WireGuard repeats a handshake only every 5 s."""
+HEAD_START = 0.5
+"""Seconds by which one end of a pair is later to use a new key. Handshakes that cross cancel each other, and
+so may their repetitions. This way the first is ignored, and only opens its sender's NAT for the second.
+"""
 SMALL = 64
 MTU_STEP = 16
 """WireGuard pads packets to a multiple of this."""
@@ -81,9 +85,13 @@ class Path:
     endpoint: str = ""
     """The endpoint that the device has, or is to get."""
     rounds: int = 0
-    """Rounds since then."""
+    """Rounds since then, or since its last reply."""
     last_working: str = ""
     candidates: tuple[str, ...] = ()
+    keys: tuple[str, str] | None = None
+    """This node's and the peer's public key."""
+    held_until: float = 0.0
+    """The time before which the device must not have the peer."""
     direct: Liveness = Liveness()
     in_use: Liveness = Liveness()
     mtu: MtuSearch = MtuSearch()
@@ -93,6 +101,13 @@ def new_path(peer: TunnelPeer, last_working: str) -> Path:
     """Return the path to a new peer. `last_working` is its endpoint before a restart, or ""."""
     endpoint = last_working or next(iter(peer.candidates), "")
     return Path(endpoint=endpoint, last_working=last_working, candidates=peer.candidates)
+
+
+def with_keys(path: Path, peer: TunnelPeer, own_key: str, now: float) -> Path:
+    """Note the pair's keys. If either is new, the pair needs a handshake, for which one end waits."""
+    if path.keys == (keys := (own_key, peer.public_key)):
+        return path
+    return replace(path, keys=keys, rounds=0, held_until=now + HEAD_START if peer.goes_first else 0.0)
 
 
 def mtu_ceiling(link_mtu: int) -> int:
@@ -120,7 +135,9 @@ def after_round(path: Path, peer: TunnelPeer, replies: Mapping[Echo, float], cei
         answered = (size for size in mtu.sizes(ceiling) if Echo(peer.probe_address, size) in replies)
         mtu = mtu.after(max(answered, default=0), ceiling)
     in_use = path.in_use.after(replies.get(Echo(peer.address, SMALL)))
-    return replace(path, rounds=path.rounds + 1, direct=direct, in_use=in_use, mtu=mtu)
+    return replace(
+        path, rounds=0 if direct.streak else path.rounds + 1, direct=direct, in_use=in_use, mtu=mtu
+    )
 
 
 def with_observed(path: Path, observed: str) -> Path:
@@ -135,9 +152,11 @@ def with_next_endpoint(path: Path, peer: TunnelPeer) -> Path:
 
     Two nodes behind NAT do so at once, and each one's attempts open its NAT for those of the other.
     """
+    if path.direct.up and not path.direct.streak:
+        return path
     known, path = path.candidates, replace(path, candidates=peer.candidates)
     order = list(dict.fromkeys(filter(None, (*peer.candidates, path.last_working))))
-    if not order or path.direct.up or path.direct.streak:
+    if not order or path.direct.streak:
         return path
     position = order.index(path.endpoint) if path.endpoint in order else len(order)
     if better := [one for one in peer.candidates[:position] if one not in known]:
@@ -147,7 +166,7 @@ def with_next_endpoint(path: Path, peer: TunnelPeer) -> Path:
     return replace(path, endpoint=order[position + 1 if position + 1 < len(order) else 0], rounds=0)
 
 
-def device_peers(config: TunnelConfig, paths: Mapping[str, Path]) -> tuple[DevicePeer, ...]:
+def device_peers(config: TunnelConfig, paths: Mapping[str, Path], now: float) -> tuple[DevicePeer, ...]:
     """Return the device's peers. A relayed peer's address belongs to its relay."""
     allowed = {peer.node_id: [peer.probe_address] for peer in config.peers}
     for peer in config.peers:
@@ -155,6 +174,7 @@ def device_peers(config: TunnelConfig, paths: Mapping[str, Path]) -> tuple[Devic
     return tuple(
         DevicePeer(peer.public_key, frozenset(allowed[peer.node_id]), paths[peer.node_id].endpoint)
         for peer in config.peers
+        if config.public_key and paths[peer.node_id].held_until <= now  # a handshake needs known keys
     )
 
 
