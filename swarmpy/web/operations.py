@@ -13,7 +13,17 @@ from swarmpy.web.upstream import Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
 UPDATE_ATTEMPTS = 3
-_VOLUME_FIELDS = ("name", "node", "driver", "status", "move", "services", "containers", "created_at")
+_VOLUME_FIELDS = (
+    "name",
+    "snapshot",
+    "node",
+    "driver",
+    "status",
+    "move",
+    "services",
+    "containers",
+    "created_at",
+)
 _CONFLICT = "update out of sequence"
 
 
