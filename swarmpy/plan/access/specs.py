@@ -41,10 +41,13 @@ def check_stack(user: User, stack: str, subject: str) -> None:
     if user.role != "deployer":
         raise PermissionDenied(f"user {user.name} is a {user.role}, and cannot change {subject}")
     if stack not in user.stacks:
+        remedy = (
+            f"an admin adds a stack to the user with 'swarmpy user update --stack-add STACK {user.name}'"
+            if stack
+            else f"it lacks the label {STACK_LABEL}, which a new object gets if named {user.stacks[0]}_NAME"
+        )
         raise PermissionDenied(
-            f"{subject} is not in a stack of user {user.name} ({', '.join(user.stacks)}): the label "
-            f"{STACK_LABEL} names an object's stack, and an admin adds a stack to the user with 'swarmpy "
-            f"user update --stack-add STACK {user.name}'"
+            f"{subject} is not in a stack of user {user.name} ({', '.join(user.stacks)}): {remedy}"
         )
 
 
@@ -150,6 +153,20 @@ def _essence(state: ClusterState, spec: ServiceSpec) -> tuple[Any, ...]:
 def without_restarts(template: TaskTemplate) -> TaskTemplate:
     """Return the template without the counter that only forces a restart."""
     return replace(template, force_update=0)
+
+
+def keeps_net_raw_dropped(state: ClusterState, old: Service, desired: ServiceSpec) -> bool:
+    """Return whether an admin's deployment keeps the drop of NET_RAW that a deployer's has added to `old`.
+    Otherwise the same file would replace every task, the database's too.
+    """
+    stack, new = stack_of(old), desired.task_template.container
+    named = {name.upper().removeprefix("CAP_") for name in (*new.capability_add, *new.capability_drop)}
+    return (
+        NET_RAW in old.view.task_template.container.capability_drop
+        and not named & {"ALL", "NET_RAW"}
+        and any(user.role == "deployer" and stack in user.stacks for user in state.users)
+        and not Owner(state, stack).has_grant(Grant("capability", "NET_RAW"))
+    )
 
 
 def check_task_access(state: ClusterState, user: User, task: Task) -> None:

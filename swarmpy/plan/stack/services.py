@@ -152,6 +152,12 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
     if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
         for port in spec.get("EndpointSpec", {}).get("Ports", ()):
             port.setdefault("HostIP", "")
+    if before.users.rows and restricted(draft.stack.user) is None and not draft.stack.exact_files:
+        from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
+
+        if keeps_net_raw_dropped(before, old, desired):
+            dropped = sorted([*desired.task_template.container.capability_drop, NET_RAW])
+            spec["TaskTemplate"].setdefault("ContainerSpec", {})["CapabilityDrop"] = dropped
     command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
     draft.admit("service", desired.name, "update", command)
     changed, runs_once = draft.steps[-1].differences, not mode_of(old).rolling and old.runs is None

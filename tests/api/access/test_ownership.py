@@ -354,6 +354,26 @@ async def test_net_raw_is_dropped_only_with_a_new_template(team: Team) -> None:
     assert container_of(team).capability_drop == ()
 
 
+async def test_admins_and_deployers_take_turns_without_restarts(team: Team) -> None:
+    accepted(await deploy(team.ci, Services=[service("shop_web")]))
+    before = team.state.service_named("shop_web")
+    for user in (team.admin, team.root, team.ci):
+        accepted(await deploy(user, Services=[service("shop_web")]))
+        assert team.state.service_named("shop_web") == before
+
+
+@pytest.mark.parametrize("way", ["cap_add", "grant", "no deployer"])
+async def test_an_admin_can_give_net_raw_back(team: Team, way: str) -> None:
+    accepted(await deploy(team.ci, Services=[service("shop_web")]))
+    if way == "grant":
+        await team.grant("capability=NET_RAW")
+    for name in ("ci", "dev") if way == "no deployer" else ():
+        accepted(await team.admin.call("DELETE", f"/swarmpy/v1/users/{name}"))
+    added = container(CapabilityAdd=["NET_RAW"]) if way == "cap_add" else {}
+    accepted(await deploy(team.admin, Services=[service("shop_web", added)]))
+    assert container_of(team).capability_drop == ()
+
+
 async def test_a_held_update_is_checked(team: Team) -> None:
     waits = label("io.swarmpy.depends-on", "shop_missing")
     accepted(await create(team.admin, "shop_web", BIND))
