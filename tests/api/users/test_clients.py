@@ -8,6 +8,7 @@ import socket
 import stat
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -53,6 +54,25 @@ async def test_bad_requests_change_nothing(remote: Remote, path: str, body: dict
     status, reply = await remote.rig.call("POST", USERS + path, body)
     assert (status in (400, 409), message in reply["message"]) == (True, True), reply
     assert remote.rig.control.current is before
+
+
+@pytest.mark.parametrize(
+    ("role", "words", "message"),
+    [
+        ("deployer", "rm blog", "'swarmpy user update --stack-add blog ci'"),
+        ("deployer", "rm shop blog", "'swarmpy user update --stack-add blog ci'"),
+        ("deployer", "deploy --build -c FILE blog", "'swarmpy user update --stack-add blog ci'"),
+        ("viewer", "deploy --build -c FILE shop", "needs the role deployer"),
+    ],
+)
+async def test_a_stack_that_the_user_cannot_change_is_refused_first(
+    remote: Remote, tmp_path: Path, role: str, words: str, message: str
+) -> None:
+    token = await remote.user("ci", role, Stacks=["shop"])
+    (file := tmp_path / "compose.yaml").write_text("services: {web: {build: .}}")
+    variables = {"SWARMPY_HOST": remote.host, "SWARMPY_TOKEN": token, "DOCKER_HOST": f"unix://{tmp_path}/no"}
+    result = await remote.swarmpy("stack", *words.replace("FILE", str(file)).split(), **variables)
+    assert (result.code, message in result.err, "Nothing found" in result.err) == (1, True, False), result.err
 
 
 async def test_an_admin_rotates_its_own_token(remote: Remote) -> None:

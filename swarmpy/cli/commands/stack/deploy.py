@@ -19,7 +19,7 @@ from swarmpy.cli.commands.service.port_conflicts import (
 from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
 from swarmpy.cli.commands.stack import binds, built_images, external, git, releases, report
-from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
+from swarmpy.cli.commands.stack.handlers import check_may_change, list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.report import Step
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
@@ -73,6 +73,7 @@ def deploy(parsed: ParsedArgs) -> int:
     for warning in stack.warnings:
         warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
+    check_may_change(client, [name])
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     if parsed.get_bool("atomic") or parsed.get_str("message"):
         releases.read_history(client, name)  # an older daemon would ignore both

@@ -15,7 +15,7 @@ from swarmpy.cli.format.human import escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client, filter_query
+from swarmpy.client.api import ApiError, Client, filter_query, is_tcp
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 
@@ -25,6 +25,27 @@ def validate_stack_name(name: str) -> str:
     if not re.fullmatch(r"[a-zA-Z0-9][a-zA-Z0-9_-]*", name):
         raise CommandError(f"invalid stack name {name!r}: use letters, digits, - and _")
     return name
+
+
+def check_may_change(client: Client, names: Iterable[str]) -> None:
+    """Raise CommandError if the token's user cannot change one of the stacks.
+
+    The daemon hides other stacks, so removing one would seem to succeed, and it refuses a deployment only
+    after the build.
+    """
+    if not is_tcp(client.host):
+        return
+    allowed = client.get("/swarmpy/v1/permissions")
+    user, stacks = allowed["user"], allowed["stacks"]
+    if "deploy" not in allowed["actions"]:
+        raise CommandError(
+            f"user {user} is a {allowed['role']}, and changing a stack needs the role deployer"
+        )
+    if other := next((name for name in names if stacks is not None and name not in stacks), None):
+        raise CommandError(
+            f"stack {other} is not a stack of user {user} ({', '.join(stacks)}): an admin adds it with "
+            f"'swarmpy user update --stack-add {other} {user}'"
+        )
 
 
 def list_stack_objects(
@@ -75,6 +96,7 @@ def services(parsed: ParsedArgs) -> int:
 def remove(parsed: ParsedArgs) -> int:
     """Remove stacks, continuing after failures, and wait until their tasks have stopped."""
     client, names = Client(parsed.host), list(map(validate_stack_name, parsed.args))
+    check_may_change(client, names)
     failures: list[str] = []
     for name in names:
         objects = {
