@@ -115,8 +115,10 @@ async def authorize(context: ApiContext, request: web.Request, route: tuple[str,
     rule = RULES.get(route, Rule(ADMIN))
     if rule.action not in actions_of(user):
         needed = "the role admin" if rule.action == ADMIN else "the role deployer"
-        if rule.action == EXEC:
-            needed += f" and the grant exec ('swarmpy user update --grant-add exec {user.name}')"
+        if rule.action == EXEC and user.role == "deployer":
+            needed = f"the grant exec ('swarmpy user update --grant-add exec {user.name}')"
+        elif rule.action == EXEC:
+            needed += " and the grant exec"
         raise HttpError(403, f"user {user.name} is a {user.role}, and {' '.join(route)} needs {needed}")
     if rule.check is not None:
         with plain_errors():

@@ -6,7 +6,7 @@ the stack has no right to. The plan's commands are then checked like any others.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from swarmpy.model.errors import ClusterError, PermissionDenied
@@ -25,6 +25,7 @@ from swarmpy.model.specs import (
 from swarmpy.plan.access import fields, specs
 from swarmpy.plan.access.ownership import Owner, stack_of
 from swarmpy.plan.stack import NAMESPACE_LABEL, Stack, StackError, Step, binds
+from swarmpy.plan.stack.bind_placement import checked_mounts
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -58,8 +59,23 @@ def prepare(state: ClusterState, user: User, stack: Stack) -> Stack:
         with _about("service", service.name):
             _check_member(state, stack.name, "service", service.name, service.labels.get(NAMESPACE_LABEL))
             old = state.service_named(service.name)
-            specs.check_additions(state, user, old and old.requested, service, declared=names)
+            try:
+                specs.check_additions(state, user, old and old.requested, service, declared=names)
+            except PermissionDenied as error:
+                mounts = (one for one in checked_mounts(service) if may_not_bind(service, one, ""))
+                raise PermissionDenied(_about_project_paths(stack, mounts) + error.message) from None
     return stack
+
+
+def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:
+    """Return advice if a refused mount is in the client's project. A grant would not bring it to a node."""
+    paths = (stack.binds[mount.source].project_path for mount in mounts if mount.source in stack.binds)
+    if not (path := next(filter(None, paths), "")):
+        return ""
+    return (
+        f"the project's {path[:150]!r} is not sent to the nodes, as it is no small read-only file: copy it "
+        "into the image, or use a named volume. To bind a node's own path: "
+    )
 
 
 def _check_member(state: ClusterState, stack: str, kind: str, name: str, label: str | None) -> None:
