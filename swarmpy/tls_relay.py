@@ -29,8 +29,10 @@ class TlsConnection:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_name is None, server_name)
         self._lock = threading.Lock()
-        self._plain: socket.socket | None = None
-        self._ended = False
+        self.plain: socket.socket | None = None
+        """The socket that it is relayed to."""
+        self.has_ended = False
+        """Whether the peer has ended its direction."""
 
     def handshake(self) -> bytes:
         """Return the peer's certificate (DER), or b"" if it presented none."""
@@ -51,68 +53,65 @@ class TlsConnection:
 
     def receive(self) -> bytes:
         """Return the next data, or b"" once the peer has ended its direction."""
-        data = self._decrypt(b"") if self._incoming.pending else b""
-        while not data and not self._ended:
-            data = self._decrypt(self._read_socket())
+        data = self.decrypt(b"") if self._incoming.pending else b""
+        while not data and not self.has_ended:
+            data = self.decrypt(self._read_socket())
         return data
 
     def sendall(self, data: bytes) -> None:
         """Send all of `data`."""
+        self.sock.sendall(self.encrypt(data))
+
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the records that carry `data`."""
         with self._lock:
             self._tls.write(data)
-            records = self._outgoing.read()
-        self.sock.sendall(records)
+            return self._outgoing.read()
 
     def abort(self) -> None:
         """End both directions, which wakes every thread that waits for them. Thread-safe."""
-        for sock in filter(None, (self.sock, self._plain)):
+        for sock in filter(None, (self.sock, self.plain)):
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
 
-    def relay(self, plain: socket.socket, received: bytes = b"", linger: float = 0.0) -> None:
-        """Copy in both directions until either peer has gone. The caller closes the sockets afterwards.
-
-        `received` is delivered to `plain` first. Once that is closed, the TLS peer may keep sending for
-        `linger` seconds, so that an upload which was refused early gets to read the reason.
-        """
-        self._plain = plain
-        inbound = threading.Thread(target=self._copy_to, args=(plain, received), daemon=True)
+    def relay(self, plain: socket.socket) -> None:
+        """Copy in both directions until either peer has gone. The caller closes the sockets afterwards."""
+        self.plain = plain
+        inbound = threading.Thread(target=self._copy_to, args=(plain,), daemon=True)
         inbound.start()
         with suppress(OSError):
             with suppress(ConnectionResetError):  # it closed with input unread, which ends its output too
                 while data := plain.recv(CHUNK_BYTES):
                     self.sendall(data)
-            self._end_sending()
+            self.sock.sendall(self.close_notify())
             poller = select.poll()
             poller.register(plain, select.POLLHUP)
             poller.poll()
-        inbound.join(linger)
         self.abort()
         inbound.join()
 
-    def _copy_to(self, plain: socket.socket, data: bytes) -> None:
+    def _copy_to(self, plain: socket.socket) -> None:
         with suppress(OSError):
-            while data := data or self.receive():
+            while data := self.receive():
                 with suppress(ConnectionError):  # nobody reads any more: discard the rest
                     plain.sendall(data)
-                data = b""
             plain.shutdown(socket.SHUT_WR)
             self.sock.recv(1)  # returns when the peer closes the connection for good
         self.abort()
 
-    def _end_sending(self) -> None:
+    def close_notify(self) -> bytes:
+        """Return the records that end this direction."""
         with self._lock:
             with suppress(ssl.SSLWantReadError):  # the peer's direction is still open
                 self._tls.unwrap()
-            records = self._outgoing.read()
-        self.sock.sendall(records)
+            return self._outgoing.read()
 
     def _read_socket(self) -> bytes:
         if not (records := self.sock.recv(CHUNK_BYTES)):
             raise ConnectionResetError("the connection was closed")
         return records
 
-    def _decrypt(self, records: bytes) -> bytes:
+    def decrypt(self, records: bytes) -> bytes:
         """Decrypt all complete records. OpenSSL fails if one is still unread when this end is closed."""
         parts = []
         with self._lock, suppress(ssl.SSLWantReadError):
@@ -120,5 +119,5 @@ class TlsConnection:
             with suppress(ssl.SSLZeroReturnError):
                 while part := self._tls.read(1 << 14):
                     parts.append(part)
-            self._ended = True
+            self.has_ended = True
         return b"".join(parts)

@@ -127,7 +127,7 @@ async def splice(sock: socket.socket, stream: Stream) -> None:
     directions = tunnel.stream_to_socket(stream, sock), tunnel.socket_to_stream(sock, stream)
     async with tunnel.running(*directions) as (outgoing, _):
         while not (await asyncio.wait([outgoing], timeout=HANGUP_INTERVAL))[0]:
-            if _has_hung_up(sock):
+            if has_hung_up(sock):
                 return
         if outgoing.result():
             with suppress(Unavailable):  # the client already has all output
@@ -135,7 +135,7 @@ async def splice(sock: socket.socket, stream: Stream) -> None:
                     continue
 
 
-def _has_hung_up(sock: socket.socket) -> bool:
+def has_hung_up(sock: socket.socket) -> bool:
     """Return whether the peer has closed a Unix socket. Reading cannot tell that from a half-close."""
     poller = select.poll()
     poller.register(sock, select.POLLHUP)

@@ -1,6 +1,6 @@
 """Connections to the TLS listener, from the handshake until they end or their user's access does.
 
-TLS runs in threads, where OpenSSL releases the GIL, so handshakes take no time from Raft's event loop. Only a
+Handshakes run in threads, where OpenSSL releases the GIL, so they take no time from Raft's event loop. Only a
 connection that has presented a valid credential is relayed to the HTTP server, through a socket pair.
 """
 
@@ -29,6 +29,7 @@ from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, ConnectionRouter, is_c
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.routes import Request
 from swarmpy.api.users.authentication import Authenticator, NotServedError, check, credential_digest
+from swarmpy.api.users.relay import relay
 from swarmpy.api.users.settings import Backend, ListenerSettings, spare_connection
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import User
@@ -194,7 +195,7 @@ class Connections:
             protocol = router if user.role == "admin" else http
             transport, _ = await loop.connect_accepted_socket(protocol, inner)
             try:
-                await _in_thread(partial(connection.tls.relay, outer, received, LINGER_TIMEOUT))
+                await relay(connection.tls, outer, received)
             finally:
                 transport.abort()
                 await router.close()
