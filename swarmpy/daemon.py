@@ -118,7 +118,7 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
 
 @cache
 def make_tunnels() -> Tunnels:
-    """Create the WireGuard adapter, which imports pyroute2."""
+    """Create the WireGuard adapter, which other nodes never import."""
     from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
 
     return WireGuardTunnels()

@@ -225,8 +225,8 @@ class Agent:
             disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
-        self._reconciler = self._network.reconciler
-        self._tunnel = TunnelSupervisor(self._reconciler, disk, clock, entropy, self._session.report_tunnel)
+        self._reconciler, peers, session = self._network.reconciler, self._network.peer_monitor, self._session
+        self._tunnel = TunnelSupervisor(self._reconciler, peers, disk, clock, entropy, session.report_tunnel)
         self.disks = DiskMonitor(disks, disk, clock, state, self._on_disk_pressure) if disks else None
         fetcher, handlers = self._image_components(images, transport)
         self._worker = Worker(

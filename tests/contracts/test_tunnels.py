@@ -16,9 +16,11 @@ from contextlib import contextmanager, suppress
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftFirewall, libnftables
 from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
+from swarmpy.model.network.dataplane import IpsecKey, IpsecTable
 from swarmpy.model.network.tunnels import DEVICE, DevicePeer, Echo, TunnelConfig, TunnelTable, WireGuard
 from swarmpy.pki import tunnel_keys
 from swarmpy.ports import FirewallTable, NetworkError
@@ -221,6 +223,20 @@ async def test_the_tunnel_carries_only_cluster_traffic(net: Net) -> None:
         client.sendto(b"other", (b.address, OTHER_PORT))
         client.sendto(b"probe", (b.address, PROBES))
         assert (probes.recv(100), drain(other)) == (b"probe", b"")
+
+
+if BACKEND == "kernel":  # the kernels that need wireguard-go tend to lack IPsec too
+
+    async def test_encrypted_networks_work_inside_the_tunnel(net: Net) -> None:
+        a, b = await net.pair()
+        for host, peer in ((a, b), (b, a)):
+            table = IpsecTable(
+                host.address, VXLAN + 1, (peer.address,), sending=1, secrets=(IpsecKey(1, bytes(32)),)
+            )
+            await KernelIpsec(host.space).apply(table)
+        with udp(b.space, VXLAN + 1) as server, udp(a.space) as client:
+            client.sendto(b"twice", (b.address, VXLAN + 1))
+            assert server.recv(100) == b"twice"
 
 
 async def test_no_cleartext_is_accepted(net: Net) -> None:

@@ -18,8 +18,11 @@ from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
 from swarmpy.plan import audit
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import tunnels as agent
+from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
+from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problems.tunnels import tunnel_problems
 from swarmpy.plan.tunnels import config
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
@@ -279,6 +282,21 @@ def test_every_pair_that_can_be_connected_is_after_any_failures(seed):
         assert sorted(a for peer in device for a in peer.addresses) == sorted(
             a for peer in own.peers for a in (peer.address, peer.probe_address)
         )
+
+
+def test_an_isolated_node_is_a_problem(h):
+    h.cut = {frozenset({"w2"})}
+    h.settle()
+    [problem] = tunnel_problems(Facts(h.now, h.now, h.state, "m1", frozenset(), {}))
+    assert (problem.name, "allow UDP port 51820" in problem.detail) == ("w2", True)
+
+
+def test_a_restored_cluster_keeps_its_tunnel(h):
+    manager = c.JoinNode(id="m9", role=Role.MANAGER, address="192.0.2.9", certificate="", feature_level=2)
+    h.state = restore(h.now, h.state, manager, "192.0.2.9:2377", 10**12)
+    h.cut, h.silent = {frozenset(pair) for pair in (["m1"], ["m2"], ["w1", "w2"])}, {"m1", "m2"}
+    h.settle()
+    assert (h.state.nodes["m9"].vtep, h.relay("w1", "w2")) == ("198.19.0.5", "m9")
 
 
 def test_the_mtu_follows_the_paths_unless_it_is_set(h):

@@ -8,8 +8,6 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-import pyroute2
-
 from swarmpy.adapters.linux.interfaces import has_interface
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.wireguard.backend import KEEPALIVE_SECONDS, DeviceState, PeerChange
@@ -83,6 +81,8 @@ def _merge(known: ObservedPeer, entry: Any) -> ObservedPeer:
 
 @contextmanager
 def _socket() -> Generator[Any]:
+    import pyroute2  # on the worker thread, because it takes long
+
     try:
         with pyroute2.WireGuard() as wireguard:
             yield wireguard

@@ -72,6 +72,7 @@ class PeerMonitor:
         self._bound: tuple[str, bytes] | None = None
         self._bind_attempted_at = -inf
         self._wake = asyncio.Event()
+        self._has_address = True
         self.problems: dict[str, str] = {}
         prober.set_reply_callback(self._on_reply)
 
@@ -93,6 +94,12 @@ class PeerMonitor:
     def accept_key(self, key: bytes) -> None:
         """Also accept this key (b"" for none), which other nodes use during a CA rotation."""
         self._prober.accept_key(key)
+
+    def set_address_ready(self, ready: bool) -> None:
+        """Put off binding the probe port while a new tunnel has yet to get its address."""
+        if ready != self._has_address:
+            self._has_address = ready
+            self.wake_up()
 
     def wake_up(self) -> None:
         """Request a refresh of the peer list."""
@@ -127,6 +134,8 @@ class PeerMonitor:
     async def _bind(self) -> None:
         now, wanted = asyncio.get_running_loop().time(), (self._local_address(), self._key)
         if not all(wanted) or wanted == self._bound or now < self._bind_attempted_at + BIND_RETRY_INTERVAL:
+            return
+        if not self._has_address:
             return
         self._bind_attempted_at, self._bound = now, None
         try:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.agent import journal
+from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.supervision import supervise
 from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelConfig, TunnelReport
@@ -24,12 +25,14 @@ class TunnelSupervisor:
     def __init__(
         self,
         network: NetworkReconciler,
+        monitor: PeerMonitor,
         disk: Disk,
         clock: Clock,
         entropy: Entropy,
         on_report: Callable[[TunnelReport | None], None],
     ) -> None:
-        self._network, self._disk, self._arguments = network, disk, (disk, clock, entropy, on_report)
+        self._network, self._monitor, self._on_report = network, monitor, on_report
+        self._disk, self._clock, self._entropy = disk, clock, entropy
         self._reconciler: TunnelReconciler | None = None
         self._task: asyncio.Task[None] | None = None
         self._persists_keys = True
@@ -38,9 +41,15 @@ class TunnelSupervisor:
         if self._reconciler is None and (make_port := self._network.ports.tunnels) is not None:
             from swarmpy.agent.network.tunnels import TunnelReconciler
 
-            self._reconciler = TunnelReconciler(make_port(), *self._arguments)
+            self._reconciler = TunnelReconciler(
+                make_port(), self._disk, self._clock, self._entropy, self._report
+            )
             self._reconciler.persists_keys = self._persists_keys
         return self._reconciler
+
+    def _report(self, report: TunnelReport | None) -> None:
+        self._monitor.set_address_ready(True)
+        self._on_report(report)
 
     async def restore(self) -> None:
         """Resume the tunnel of an earlier run. Raises OSError."""
@@ -56,7 +65,9 @@ class TunnelSupervisor:
             return
         reconciler.update(config)
         self._network.tunnel_address = config.address if config and config.settings.active else ""
-        self._task = self._task or asyncio.create_task(supervise(reconciler.run), name="tunnel")
+        if self._task is None:
+            self._monitor.set_address_ready(False)
+            self._task = asyncio.create_task(supervise(reconciler.run), name="tunnel")
 
     def persist_keys(self, persist: bool) -> None:
         """Set whether the private keys are saved."""

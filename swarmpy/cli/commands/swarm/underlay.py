@@ -56,8 +56,8 @@ def _await_switch(client: Client, target: str) -> None:
             raise CommandError("the check has not ended: run the command again to wait for it")
         raise CommandError(f"the underlay was not changed: {'; '.join(errors)}")
     warn(
-        "All paths work. Traffic between nodes pauses briefly while each node switches. No task is "
-        "restarted, and running tasks keep their MTU."
+        "All paths work. Traffic between nodes pauses for about a second while each node switches. No task "
+        "is restarted, and running tasks keep their MTU."
     )
 
 
