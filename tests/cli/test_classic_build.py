@@ -188,3 +188,9 @@ def test_a_failure_names_buildkit(engine: Recorder, context: Path, monkeypatch: 
     with pytest.raises(CommandError, match=r"COPY failed\n.*BuildKit.* may be the cure: install .* buildx"):
         build(engine, context)
     assert engine.recorded["steps"] == ["0123456789ab"], "the daemon learns what a failed build has left"
+
+
+def test_a_plain_engine_gets_no_record_of_the_build(engine: Recorder, context: Path) -> None:
+    item = Build("i", str(context), str(context / "Dockerfile"))
+    build_all(Client(engine.host), [item], quiet=True, record=False)
+    assert (bool(engine.names), engine.recorded) == (True, None)

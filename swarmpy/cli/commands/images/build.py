@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from swarmpy.cli.commands.images.build_plan import read_dockerfile
@@ -76,15 +76,17 @@ def has_buildx() -> bool:
         return False
 
 
-def build_all(client: Client, builds: Sequence[Build], *, quiet: bool) -> None:
-    """Build and tag each image in turn. Each has at most one platform. Raises CommandError."""
+def build_all(client: Client, builds: Sequence[Build], *, quiet: bool, record: bool = True) -> None:
+    """Build and tag each image in turn. Each has at most one platform. `record` is false if `client` is a
+    plain Engine, with no daemon to remove what the builds leave. Raises CommandError.
+    """
     buildx = bool(builds) and has_buildx()
     for build in builds:
         if not quiet:
             warn(f"Building {build.title}")
         tail: deque[str] = deque(maxlen=TAIL_LINES)
         try:
-            with closing(_run(client, build, buildx=buildx)) as lines:
+            with closing(_run(client, build, buildx=buildx, record=record)) as lines:
                 for line in lines:
                     tail.append(escape_control(_COLOR.sub("", line).expandtabs()))
                     if not quiet:
@@ -110,12 +112,12 @@ def _recorded(client: Client, build: Build, steps: list[str] | None) -> Iterator
             Client(client.host, timeout=RECORD_TIMEOUT).call("POST", "/swarmpy/v1/system/builds", body)
 
 
-def _run(client: Client, build: Build, *, buildx: bool) -> Generator[str, None, None]:
+def _run(client: Client, build: Build, *, buildx: bool, record: bool) -> Generator[str, None, None]:
     dockerfile = read_dockerfile(build)
     needed = buildkit_reason(build, dockerfile, os.environ)
     remedy = classic_reason(build, os.environ) if buildx else BUILDX_ADVICE
     if needed or not remedy:
-        with _recorded(client, build, None), engine_socket(client) as host:
+        with _recorded(client, build, None) if record else nullcontext(), engine_socket(client) as host:
             yield from _run_cli(host, build, needed, buildx=buildx)
         return
     from swarmpy.cli.commands.images import classic_build
@@ -128,7 +130,7 @@ def _run(client: Client, build: Build, *, buildx: bool) -> Generator[str, None, 
     steps: list[str] = []
     try:
         with (
-            _recorded(client, build, steps),
+            _recorded(client, build, steps) if record else nullcontext(),
             closing(classic_build.run_classic(client, build, dockerfile)) as lines,
         ):
             for line in lines:

@@ -48,7 +48,7 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
     if any(map(build_plan.sources, builds)):
         require_platforms(client)
         native = _platform(engine)
-    build_all(engine, build_plan.plan(builds, native), quiet=quiet)
+    build_all(engine, build_plan.plan(builds, native), quiet=quiet, record=engine is client)
     services = project.model["services"].values()
     used = {image_registry.with_default_tag(service.get("image", "")) for service in services}
     return {
