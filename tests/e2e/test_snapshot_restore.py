@@ -102,7 +102,7 @@ def test_snapshot_then_restore(cluster, repository):
 def test_application_is_served_again_from_the_repository_and_its_password(repository, tmp_path):
     with new_lab("original", workers=2) as cluster:
         db = Database(cluster, tmp_path)
-        cluster.swarmpy("swarm", "update", "--autolock")
+        cluster.swarmpy("swarm", "update", "--autolock", "--dispatcher-heartbeat", "60s")
         deploy = ("stack", "deploy", "--build", "--detach=false", "-c", write(tmp_path / "source", PROJECT))
         cluster.swarmpy(*deploy, "app", seconds=240)
         for node in ("m1", "w1", "w2"):
@@ -142,8 +142,9 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
         assert "suspended" in cluster.swarmpy("snapshot", "create", check=False).stderr
         assert files_of(repository) == stored
 
+        cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "10s")
         cluster.kill("w1", "node")
-        wait_until(lambda: not cluster.tasks("app_db"), 60, "the database's node is down")
+        wait_until(lambda: not cluster.tasks("app_db"), 120, "the database's node is down")
         cluster.swarmpy("service", "update", "-d", "--constraint-rm", "node.role==worker", "app_db")
         cluster.swarmpy("snapshot", "restore", "app_data", seconds=240)
         cluster.start("w1", "node")
