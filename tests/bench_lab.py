@@ -12,7 +12,13 @@ from swarmpy.lab.layout import Lab
 
 @contextmanager
 def temporary_lab(
-    name: str, *, managers: int = 3, workers: int = 2, with_cluster: bool = True, balancer: str = "auto"
+    name: str,
+    *,
+    managers: int = 3,
+    workers: int = 2,
+    with_cluster: bool = True,
+    balancer: str = "auto",
+    underlay: str = "plain",
 ) -> Iterator[Lab]:
     """Create a lab and remove it after the block, even if either step is interrupted."""
     interrupts.install_handlers()
@@ -23,6 +29,7 @@ def temporary_lab(
         workers=workers,
         with_cluster=with_cluster,
         balancer=balancer,
+        underlay=underlay,
         owned=True,
     )
     try:

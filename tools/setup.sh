@@ -185,7 +185,7 @@ install_packages() {
 missing_for_bench() {
     local pair
     for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base strace:strace faketime:faketime \
-        nc.openbsd:netcat-openbsd wrk:wrk; do
+        nc.openbsd:netcat-openbsd wrk:wrk wg:wireguard-tools; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
 }

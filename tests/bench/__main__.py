@@ -64,6 +64,7 @@ BENCHES = (
     Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),
     Bench("balancer", 2, "load balancer programming and connection setup", trial=(*ONCE, "--connections", "500")),
     Bench("throughput", 2, "throughput and latency through VIPs and the routing mesh", trial=ONCE),
+    Bench("wireguard", 3, "a VIP over WireGuard, compared with a bare tunnel", trial=("--seconds", "0.3", *ONCE)),
     Bench("adoption", 5, "programming, adopting and updating 1,000 containers on one node", trial=(*ONCE, "--endpoints", "50")),
     Bench("idle_network", 2, "idle CPU usage of a node's networks", trial=("--seconds", "2")),
     Bench("forwarding", 1, "programming of VXLAN forwarding entries"),
