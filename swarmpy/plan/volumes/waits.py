@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.snapshot import ClusterState
 
@@ -52,7 +53,8 @@ def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
 def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
     """Return the wait for volumes on a node that is down or was removed."""
     exists, node = node_id in state.nodes, node_name(state, node_id)
-    others = [item for item in state.volumes_named(names[0]) if item.node_id != node_id and not item.users]
+    unused = (item for item in state.volumes_named(names[0]) if not item.users)
+    others = [item for item in unused if is_reachable(state.nodes.get(item.node_id))]
     remedies = ["start the node"] if exists else []
     settings = state.cluster.snapshots if state.cluster else None
     if settings is not None and not any(fnmatchcase(names[0], pattern) for pattern in settings.exclude):

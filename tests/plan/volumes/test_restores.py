@@ -374,3 +374,12 @@ def test_restore_is_not_suggested_for_an_excluded_volume(cluster):
     cluster.lose(deploy_database(cluster))
     assert "which is down" in cluster.reasons()
     assert "snapshot restore" not in cluster.reasons()
+
+
+def test_copy_on_a_lost_node_is_not_suggested_when_the_next_node_fails(cluster):
+    cluster.lose(deploy_database(cluster))
+    cluster.request()
+    cluster.finish_restores()
+    cluster.lose(*cluster.where())
+    assert "snapshot restore" in cluster.reasons()
+    assert "volume use" not in cluster.reasons()
