@@ -57,6 +57,7 @@ class Restic(Protocol):
         """Store DIRECTORY/ENTRY as /ENTRY. Files that look as in the snapshot `parent` are not read.
 
         An unreadable file is an error. With `live`, one that vanishes is not. `progress` gets the bytes done.
+        Nothing outside ENTRY is read, however it changes while it is `live`.
         """
 
     async def backup_stream(

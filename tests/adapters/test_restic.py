@@ -1,9 +1,11 @@
 """The restic adapter, with the distribution's restic and a recent one, on a path, OpenSSH and an S3 server."""
 
 import asyncio
+import fcntl
 import os
 import signal
-from contextlib import nullcontext
+import subprocess
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -134,3 +136,41 @@ async def test_check_finds_damaged_data(restic, repository):
         file.write(bytes(64))
     with pytest.raises(ResticError, match="errors"):
         await restic.check(repository)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("mounted", [False, True])
+async def test_a_directory_that_becomes_a_link_leads_nowhere(restic, repository, tmp_path, mounted):
+    (outside := tmp_path / "outside").mkdir()
+    (outside / "z").write_text("of the host")
+    (disk := tmp_path / "a volume" / "_data" / "disk").mkdir(parents=True)
+    with ExitStack() as stack:
+        if mounted:
+            subprocess.run(["mount", "-t", "tmpfs", "tmpfs", disk], check=True)
+            stack.callback(subprocess.run, ["umount", disk], check=True)
+        (inner := disk / "directory").mkdir()
+        (disk / "link").symlink_to(outside)
+        (inner / "z").write_text("of the task")
+        for number in range(20):  # more than restic opens ahead
+            (inner / f"a{number}").touch()
+        # restic has listed the directory when it opens these files, and waits there for the leases.
+        stack.callback(signal.signal, signal.SIGIO, signal.signal(signal.SIGIO, signal.SIG_IGN))
+        with ExitStack() as leases:
+            files = [leases.enter_context(path.open()) for path in inner.glob("a*")]
+            for file in files:
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            arguments = repository, str(disk.parents[1]), "_data"
+            backup = asyncio.create_task(restic.backup(*arguments, **OURS, live=True))
+            while not backup.done() and all(fcntl.fcntl(f, fcntl.F_GETLEASE) == fcntl.F_WRLCK for f in files):
+                await asyncio.sleep(0.01)
+            inner.rename(disk / "moved")
+            inner.symlink_to(outside)
+        with suppress(ResticError):
+            await backup
+        await restic.backup(*arguments, **OURS, live=True)
+    for number, snapshot in enumerate(await restic.snapshots(repository)):
+        await restic.restore(repository, snapshot.id, str(out := tmp_path / f"out{number}"))
+        if not (found := out / "_data/disk/directory").is_symlink() and (found / "z").exists():
+            assert (found / "z").read_text() != "of the host"
+    assert (out / "_data/disk/moved/z").read_text() == "of the task"
+    assert (out / "_data/disk/link").readlink() == outside

@@ -153,9 +153,12 @@ class ResticCommands:
     ) -> Saved:
         """Store DIRECTORY/ENTRY. restic never chooses the parent: its choice may be of a failed attempt."""
         command = (*_backup_command(host, tags), f"--parent={parent}" if parent else "--force", "--", entry)
+        untrusted = f"{directory}/{entry}" if live else ""
 
         async def attempt() -> Saved:
-            async with run(repository, self._cache, command, directory=directory, background=True) as restic:
+            async with run(
+                repository, self._cache, command, directory=directory, background=True, untrusted=untrusted
+            ) as restic:
                 return await _follow_backup(restic, progress, live=live)
 
         return await self._when_unlocked(repository, attempt)

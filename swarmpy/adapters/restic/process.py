@@ -12,11 +12,13 @@ import os
 import re
 import shutil
 import signal
+import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.volumes import confine
 from swarmpy.model.objects import Repository
 from swarmpy.model.restic import REQUIREMENT, sftp_server
 from swarmpy.ports import MAX_CHUNK_BYTES
@@ -196,9 +198,14 @@ async def run(
     *,
     directory: str = "/",
     background: bool = False,
+    untrusted: str = "",
 ) -> AsyncIterator[Process]:
-    """Run restic in `directory`, and with `background` at low priority. Raises ResticError."""
-    if shutil.which("restic", path=PATH) is None:
+    """Run restic in `directory`, and with `background` at low priority. Raises ResticError.
+
+    `untrusted` is a directory that a container can change meanwhile. restic opens files by their whole path,
+    so a directory that became a symbolic link after it was listed would lead to the host's files.
+    """
+    if (program := shutil.which("restic", path=PATH)) is None:
         raise ResticError(f"restic is not installed: install {REQUIREMENT} on that node")
     pipe = asyncio.subprocess.PIPE
     # Temporary files are encrypted packs. /tmp may be in memory.
@@ -207,10 +214,12 @@ async def run(
         try:
             await asyncio.to_thread(cache.mkdir, mode=0o700, parents=True, exist_ok=True)
             prefix = await asyncio.to_thread(launcher, low=background)
+            if untrusted:
+                prefix += (sys.executable, "-I", "-S", confine.__file__, "nofollow", untrusted, "")
             ssh_log = _memory_file(files, "")  # restic may exit before it has passed on ssh's error
             options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
             started = await asyncio.create_subprocess_exec(
-                *prefix, "restic", *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
+                *prefix, program, *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
                 env=repository.env | env, cwd=directory, limit=MAX_CHUNK_BYTES, start_new_session=True,
             )  # fmt: skip
         except OSError as error:
