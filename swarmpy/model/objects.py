@@ -152,6 +152,8 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """Patterns for the names of volumes to leave out."""
     freeze_timeout: int = 0
     """In ns; 0 for the default."""
+    command_timeout: int = 0
+    """For a service's snapshot command, in ns; 0 for the default."""
     since: int = 0
     """When the schedule or the repository was last changed."""
     suspended: bool = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import hashlib
 import json
 from contextlib import asynccontextmanager
@@ -308,4 +309,38 @@ def test_a_command_that_cannot_run_is_a_failure(db, monkeypatch):
         assert (run.state, "its task is not running" in run.errors[0]) == ("partial", True)
 
     monkeypatch.setattr(Node, "writers", no_writers)
+    db.run(scenario)
+
+
+def test_a_hung_command_holds_up_no_other_service(db, monkeypatch):
+    async def writers(node, names):
+        found = await plain_writers(node, names)
+        return [
+            dataclasses.replace(one, service_id=derive_id("hung")) if "a-dump" in one.volumes else one
+            for one in found
+        ]
+
+    async def hang(_node, _writer, _command):
+        await asyncio.Event().wait()
+
+    async def scenario():
+        await db.deploy()
+        await db.configure(command_timeout=60 * 10**9)
+        here = (f"node.hostname=={db.source}",)
+        spec = json.loads(service_spec("hung", replicas=1, image="web:1", mark="1", constraints=here))
+        spec["Labels"] = {COMMAND_LABEL: "dump"}
+        spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [{"Source": "a-dump", "Target": "/dump"}]
+        db.latest["a-dump"] = b""
+        await db.submit(CreateService(id=derive_id("hung"), spec=json.dumps(spec)))
+        await asyncio.sleep(10)
+        run = await db.snapshot()
+        assert not run.ended
+        assert sum("volume" in item.tags for item in db.stored.values()) == len(NAMES)
+        await asyncio.sleep(45)
+        run = (await db.state()).snapshots[run.id]
+        assert (run.state, run.stored, "--command-timeout" in run.errors[0]) == ("partial", len(NAMES), True)
+
+    plain_writers = Node.writers
+    monkeypatch.setattr(Node, "writers", writers)
+    monkeypatch.setattr(Node, "run_command", hang, raising=False)
     db.run(scenario)

@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
+from itertools import count
 from pathlib import PurePath
 
 import msgspec
@@ -36,7 +38,6 @@ copy makes restic read every file, so a copy is not given up soon.
 """
 MAX_PASSES, SHORT_PASS = 3, 3.0
 """Passes before the freeze are repeated while one takes more than this many seconds."""
-COMMAND_HOURS = 6
 
 
 class SnapshotStreams:
@@ -44,8 +45,8 @@ class SnapshotStreams:
 
     def __init__(self, volumes: Volumes, live: LiveVolumes, restic: Restic) -> None:
         self._volumes, self._live, self._restic = volumes, live, restic
-        self._copies = asyncio.Lock()
-        """Held while the copies are in use. A former leader's request may still be ending."""
+        self._copies = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By volume, held while its copy is in use. A former leader's request may still be ending."""
 
     async def serve(self, kind: str, channel: Channel, body: Body) -> None:
         """Serve a stream of any of the kinds, until it is done or the manager closes it."""
@@ -75,15 +76,17 @@ class SnapshotStreams:
 
     async def _clean(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
         keep = msgspec.convert(body, ss.CleanParams).keep
-        async with self._copies:
-            for volume in await self._volumes.find():
-                if volume.on_disk and volume.name not in keep:
+        for volume in await self._volumes.find():
+            if volume.on_disk and volume.name not in keep:
+                async with self._copies[volume.name]:
                     await self._live.remove_copy(volume)
         return True
 
     async def _save(self, channel: Channel, receive: Callable[[], Awaitable[Body]], body: Body) -> object:
         params = msgspec.convert(body, ss.SaveParams)
-        async with self._copies:
+        async with AsyncExitStack() as locks:
+            for name in sorted(set(params.volumes)):
+                await locks.enter_async_context(self._copies[name])
             volumes = [volume for volume in await self._volumes.find() if volume.name in params.volumes]
             if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
                 raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
@@ -116,9 +119,10 @@ class _Save:
     async def run(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
         """Return an outcome for each volume. An error that concerns their common instant is raised."""
         writers = await self._live.writers(self._params.volumes)
+        deadline = asyncio.get_running_loop().time() + self._params.command_timeout
         for writer in writers:
             if command := self._params.commands.get(writer.service_id):
-                await self._run_command(writer, command)
+                await self._run_command(writer, command, deadline)
                 self._methods |= dict.fromkeys(writer.volumes, ss.COMMAND)
         if any(name not in self._methods for name in self._params.needs_command):
             raise DisturbedError("the snapshot command cannot run, because its task is not running")
@@ -135,18 +139,24 @@ class _Save:
         outcomes = [await self._upload(volume) for volume in volumes]
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
 
-    async def _run_command(self, writer: Writer, command: str) -> None:
+    async def _run_command(self, writer: Writer, command: str, deadline: float) -> None:
         running = asyncio.create_task(self._live.run_command(writer, command))
         try:
-            for minutes in range(COMMAND_HOURS * 60):  # the leader gives up on a node that is silent
-                self._report(
-                    f"running the snapshot command in {writer.name}" + (f" ({minutes}m)" if minutes else "")
-                )
-                if (await asyncio.wait([running], timeout=60))[0]:
-                    return running.result()
+            async with asyncio.timeout_at(deadline):
+                for minutes in count():  # the leader gives up on a node that is silent
+                    elapsed = f" ({minutes}m)" if minutes else ""
+                    self._report(f"running the snapshot command in {writer.name}{elapsed}")
+                    if (await asyncio.wait([running], timeout=60))[0]:
+                        break
+        except TimeoutError:
+            raise VolumeError(
+                f"the snapshot command in {writer.name} is still running after "
+                f"{self._params.command_timeout:g}s: restart the task if it hangs, or raise the limit with "
+                "'swarmpy snapshot configure --command-timeout'"
+            ) from None
         finally:
             running.cancel()
-        raise VolumeError(f"the snapshot command in {writer.name} did not end within {COMMAND_HOURS} hours")
+        running.result()
 
     async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
         self._methods[volume.name], quiet = ss.FREEZE, 0.0

@@ -26,6 +26,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
         "keep": item.keep,
         "exclude": item.exclude,
         "freeze_timeout": item.freeze_timeout or schedule.DEFAULT_FREEZE_TIMEOUT,
+        "command_timeout": item.command_timeout or schedule.DEFAULT_COMMAND_TIMEOUT,
         "suspended": item.suspended,
         "next_at": _time(schedule.due_at(now, state)),
         "last_complete_at": _time(complete.started_at if complete else 0),

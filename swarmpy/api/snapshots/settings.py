@@ -33,6 +33,7 @@ class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep: dict[str, int] | None = None
     exclude: tuple[str, ...] | None = None
     freeze_timeout: int | None = None
+    command_timeout: int | None = None
     resume: bool = False
     test: bool = False
     force: bool = False
@@ -56,7 +57,7 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
     same = old is not None and given.get("location", old.repository.location) == old.repository.location
     repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
     base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
-    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout")
+    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout")
     changes = {name: value for name in names if (value := getattr(update, name)) is not None}
     new = replace(
         base, repository=repository, suspended=base.suspended and same and not update.resume, **changes

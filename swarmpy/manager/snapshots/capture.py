@@ -20,7 +20,7 @@ from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.snapshots import selection
 from swarmpy.plan.snapshots.manifest import Results, conclude
-from swarmpy.plan.snapshots.schedule import DEFAULT_FREEZE_TIMEOUT
+from swarmpy.plan.snapshots.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.restic import Restic, ResticError
@@ -67,7 +67,7 @@ class Capture:
         )
         self._activities = activities
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
-        """By node ID. A node works on one group at a time."""
+        """By node ID. A node works on one group at a time, apart from snapshot commands."""
         self._previous: Manifest | None = None
         self._parents = defaultdict[str, dict[str, ss.Parent]](dict)
         """By node ID and volume name."""
@@ -135,18 +135,14 @@ class Capture:
 
     async def _save_group(self, group: selection.Group, results: Results) -> None:
         changing: dict[str, set[str]] = {node_id: set() for node_id in group}
-        async with AsyncExitStack() as locks:
-            for node_id in sorted(group):
-                await locks.enter_async_context(self._busy[node_id])
-            for attempt in range(MAX_ATTEMPTS):
-                await asyncio.sleep(attempt * RETRY_INTERVAL)
-                parts = [self._part(key, names, changing[key]) for key, names in group.items()]
-                instant = await self._attempt(parts)
-                for part in parts:
-                    self._activities.pop(part.node.id, None)
-                    changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
-                if not any(one.disturbed for part in parts for one in part.outcomes):
-                    break
+        for attempt in range(MAX_ATTEMPTS):
+            await asyncio.sleep(attempt * RETRY_INTERVAL)
+            parts = [self._part(key, names, changing[key]) for key, names in group.items()]
+            instant = await self._attempt(parts)
+            for part in parts:
+                changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
+            if not any(one.disturbed for part in parts for one in part.outcomes):
+                break
         for part in parts:
             for outcome in part.outcomes:
                 key = outcome.name, part.node.id
@@ -158,6 +154,7 @@ class Capture:
         params = ss.SaveParams(
             repository=self._repository, host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
             volumes=names, freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
+            command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
@@ -167,7 +164,8 @@ class Capture:
     async def _attempt(self, parts: list[_Part]) -> int:
         """Take the nodes through the steps together, and return an instant at which all were frozen.
 
-        A node that fails drops out, and the others go on.
+        A node that fails drops out, and the others go on. A group with a snapshot command waits for its
+        turn only once that has ended, so that a command that hangs keeps no other group from being read.
         """
 
         async def everywhere(step: Callable[[_Part], Awaitable[None]]) -> None:
@@ -176,8 +174,17 @@ class Capture:
                     if not part.ended:
                         tasks.create_task(part.take(step))
 
-        async with AsyncExitStack() as streams:
+        async def take_turn() -> None:
+            for node_id in sorted(part.node.id for part in parts if not part.ended):
+                await locks.enter_async_context(self._busy[node_id])
+
+        has_command = any(part.params.needs_command for part in parts)
+        async with AsyncExitStack() as locks, AsyncExitStack() as streams:
+            if not has_command:
+                await take_turn()
             await everywhere(lambda part: part.prepare(streams, self._resources.open_stream))
+            if has_command:
+                await take_turn()
             await self._opened.wait()
             await everywhere(lambda part: part.freeze(self._parents[part.node.id], alone=len(parts) == 1))
             instant = self._resources.clock.now()
@@ -196,7 +203,8 @@ class _Part:
     """The leader's end of one `SAVE` stream."""
 
     def __init__(self, node: Node, params: ss.SaveParams, activities: dict[str, str]) -> None:
-        self.node, self._params, self._activities = node, params, activities
+        self.node, self.params, self._activities = node, params, activities
+        self._key = f"{node.id}/{params.volumes[0]}"
         self.outcomes: list[ss.Outcome] = []
         self.ended, self._exit = False, AsyncExitStack()
         self._stream: Stream
@@ -208,21 +216,22 @@ class _Part:
         except (ClusterError, msgspec.ValidationError, TimeoutError) as error:
             late = isinstance(error, TimeoutError)
             message = "the node did not freeze its containers in time" if late else str(error)
-            self._end([ss.Outcome(name=name, error=message, disturbed=late) for name in self._params.volumes])
+            self._end([ss.Outcome(name=name, error=message, disturbed=late) for name in self.params.volumes])
         if self.ended:
             await self._exit.aclose()
 
     async def prepare(self, streams: AsyncExitStack, open_stream: OpenStream) -> None:
         """Open the stream, and wait until the node has done all that it can without a freeze."""
         streams.push_async_callback(self._exit.aclose)
-        opening = open_stream(self.node, ss.SAVE, msgspec.to_builtins(self._params))
+        opening = open_stream(self.node, ss.SAVE, msgspec.to_builtins(self.params))
         self._stream = await self._exit.enter_async_context(opening)
         await self._expect("ready")
+        self._activities.pop(self._key, None)
 
     async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
         """Have the node freeze. Other nodes wait for it, frozen, for at most half of their limit."""
-        wanted = {name: parents[name] for name in self._params.volumes if name in parents}
-        async with asyncio.timeout(None if alone else self._params.freeze_timeout / 2):
+        wanted = {name: parents[name] for name in self.params.volumes if name in parents}
+        async with asyncio.timeout(None if alone else self.params.freeze_timeout / 2):
             await self._stream.send({"freeze": msgspec.to_builtins(wanted)})
             await self._expect("frozen")
 
@@ -234,9 +243,8 @@ class _Part:
     async def _expect(self, key: str) -> None:
         message = await self._receive()
         while "progress" in message:
-            self._activities[self.node.id] = f"{self.node.hostname}: {message['progress']}"[
-                :MAX_PROGRESS_LENGTH
-            ]
+            text = f"{self.node.hostname}: {message['progress']}"
+            self._activities[self._key] = text[:MAX_PROGRESS_LENGTH]
             message = await self._receive()
         if "end" in message:
             self._end(msgspec.convert(message["end"], list[ss.Outcome]))
@@ -252,6 +260,7 @@ class _Part:
             ) from None
 
     def _end(self, outcomes: list[ss.Outcome]) -> None:
-        asked = (one for one in outcomes if one.name in self._params.volumes)
+        asked = (one for one in outcomes if one.name in self.params.volumes)
         self.outcomes = [replace(one, error=one.error[: 2 * MAX_ERROR_LENGTH]) for one in asked]
         self.ended = True
+        self._activities.pop(self._key, None)

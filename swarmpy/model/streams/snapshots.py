@@ -30,7 +30,7 @@ class ProbeParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Stores volumes as they are at one instant. `freeze_timeout` is in seconds."""
+    """Stores volumes as they are at one instant. The timeouts are in seconds."""
 
     repository: Repository
     host: str
@@ -38,6 +38,7 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     node_name: str
     volumes: tuple[str, ...]
     freeze_timeout: float
+    command_timeout: float
     commands: dict[str, str] = {}
     """By service ID, what runs in its tasks instead of a freeze."""
     needs_command: tuple[str, ...] = ()

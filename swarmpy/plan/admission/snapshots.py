@@ -19,6 +19,7 @@ from swarmpy.state.snapshot import ClusterState
 HISTORY_LENGTH = 20
 """How many snapshots and verifications the cluster state keeps, besides the latest of each sort."""
 MIN_FREEZE_TIMEOUT, MAX_FREEZE_TIMEOUT = SECOND // 10, 300 * SECOND
+MAX_COMMAND_TIMEOUT = 24 * 3600 * SECOND
 MAX_PATTERNS, MAX_PATTERN_LENGTH = 200, 255
 NOT_CONFIGURED = "snapshots are not configured: run 'swarmpy snapshot configure --repo LOCATION' first"
 SUSPENDED = (
@@ -61,6 +62,8 @@ def check_settings(settings: SnapshotSettings) -> None:
         raise InvalidArgument(f"{subject}{error}") from None
     if settings.freeze_timeout and not MIN_FREEZE_TIMEOUT <= settings.freeze_timeout <= MAX_FREEZE_TIMEOUT:
         raise InvalidArgument("invalid freeze timeout: use a duration from 100ms to 5m")
+    if settings.command_timeout and not SECOND <= settings.command_timeout <= MAX_COMMAND_TIMEOUT:
+        raise InvalidArgument("invalid command timeout: use a duration from 1s to 24h")
     valid = (0 < len(pattern) <= MAX_PATTERN_LENGTH and pattern.isprintable() for pattern in settings.exclude)
     if len(settings.exclude) > MAX_PATTERNS or not all(valid):
         raise InvalidArgument(

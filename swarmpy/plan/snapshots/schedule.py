@@ -12,6 +12,8 @@ from swarmpy.state.snapshot import ClusterState
 
 DEFAULT_SCHEDULE = "@daily"
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
+DEFAULT_COMMAND_TIMEOUT = 1800 * SECOND
+"""Short enough that a hung command makes no other volume overdue, if snapshots are hourly or rarer."""
 MIN_GRACE, MAX_GRACE = 300 * SECOND, 3600 * SECOND
 """A scheduled snapshot has until the next is due to succeed, within these bounds."""
 

@@ -117,6 +117,7 @@ def test_retention_keeps_what_a_manifest_or_a_restore_needs():
         (Update(schedule="hourly"), "invalid schedule"),
         (Update(keep={"daily": 0}), "invalid retention"),
         (Update(freeze_timeout=HOUR), "invalid freeze timeout"),
+        (Update(command_timeout=-1), "invalid command timeout"),
     ],
 )
 def test_bad_settings_are_refused_without_quoting_a_credential(update, message):

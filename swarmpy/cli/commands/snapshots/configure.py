@@ -65,8 +65,8 @@ def _read_update(parsed: ParsedArgs) -> dict[str, Any]:
     if parsed.has("exclude"):
         patterns = [name for item in parsed.get_list("exclude") for name in item.split(",")]
         update["exclude"] = [] if patterns == ["none"] else patterns
-    if parsed.has("freeze-timeout"):
-        update["freeze_timeout"] = parsed.values["freeze-timeout"] or -1  # 0 would mean the default
+    for flag in filter(parsed.has, ("freeze-timeout", "command-timeout")):
+        update[flag.replace("-", "_")] = parsed.values[flag] or -1  # 0 would mean the default
     return update
 
 
@@ -93,6 +93,7 @@ def _describe(settings: dict[str, Any]) -> list[str]:
         ["Keep:", format_keep(settings["keep"]) or "all"],
         ["Exclude:", ", ".join(settings["exclude"]) or "none"],
         ["Freeze timeout:", go_duration(settings["freeze_timeout"])],
+        ["Command timeout:", go_duration(settings["command_timeout"])],
         ["Last complete:", last + (" (overdue)" if settings["overdue"] else "")],
         ["Next:", "suspended since the restore: use --resume" if settings["suspended"] else following],
     ]

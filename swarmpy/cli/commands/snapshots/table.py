@@ -33,6 +33,11 @@ GROUP = CommandGroup(
             flags=(
                 *CREDENTIAL_FLAGS,
                 Flag(
+                    "command-timeout",
+                    POSITIVE_DURATION,
+                    "Longest wait for a service's snapshot command (default 30m)",
+                ),
+                Flag(
                     "disable",
                     BOOL,
                     "Stop taking snapshots and forget the credentials; the repository is kept",
