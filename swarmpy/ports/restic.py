@@ -36,6 +36,9 @@ class Restic(Protocol):
     async def init(self, repository: Repository) -> None:
         """Create the repository."""
 
+    async def is_local(self, repository: Repository) -> bool:
+        """Return whether the location is a path that is not known to be on another machine."""
+
     async def identify(self, repository: Repository) -> str:
         """Return the repository's ID."""
 

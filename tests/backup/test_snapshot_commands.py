@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.restic import make_restic
 from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume, host_of, tags_of
 from swarmpy.ports.images import ImagePorts
+from swarmpy.state.changes import Delete, Put
 from swarmpy.streams import backup_file
 from swarmpy.streams.cluster_snapshot import save_cluster
 from swarmpy.streams.snapshot_repository import write_manifest
@@ -88,3 +90,15 @@ async def test_report_names_what_returns_and_what_does_not(api, run, tmp_path): 
     assert (request.grace, request.state.cluster.snapshots.repository) == (0, repository)
     assert "swarmpy snapshot configure --resume" in said
     assert f"swarmpy volume rm --force --node {volume.node_id} {volume.name}" in said
+
+
+async def test_a_path_on_the_only_nodes_disk_is_refused(api, run, tmp_path):  # noqa: F811  a fixture
+    api.server._context.restic = lambda: make_restic(tmp_path / "cache")
+    others = [
+        Delete("node", one.id) for one in api.control.current.nodes if one.id != api.local.view().node_id
+    ]
+    api.control.evolve([*others, Put(replace(api.control.current.cluster, feature_level=2))])
+    before, path = api.control.current, tmp_path / "backups" / "repository"
+    code, said = await run("snapshot", "configure", "--repo", str(path), "--password-file", "password")
+    assert (code, len(before.nodes), api.control.current, path.exists()) == (1, 1, before, False)
+    assert "would be lost with the only node" in said

@@ -80,7 +80,7 @@ def measure(cluster: Cluster, directory: Path, rows: int, rounds: int) -> Sample
     (directory / "password").write_text("bench")
     restic(directory, "init")
     flags = (f"--repo={directory}/ours", f"--password-file={directory}/password", "--schedule=none")
-    cluster.swarmpy("snapshot", "configure", *flags, seconds=300)
+    cluster.swarmpy("snapshot", "configure", "--force", *flags, seconds=300)
     for number in range(rounds + 1):
         case = "1% of the pages changed" if number else "first snapshot"
         if number:

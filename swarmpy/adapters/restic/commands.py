@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -34,6 +35,7 @@ MAX_REPLAYED_BYTES = 64 << 20
 """How much of a stream is kept for another attempt. restic reads nothing before it has its lock."""
 FORGET_BATCH = 1000
 _PACKS_READ = re.compile(rb"(\d+)\.\d+% +\d+ / \d+ packs")
+_REMOTE_FILE_SYSTEM = re.compile(r"nfs4?|cifs|smb3|ceph|lustre|fuse\.(sshfs|rclone|s3fs|glusterfs|ceph-fuse)")
 
 
 class _Listed(msgspec.Struct):
@@ -67,6 +69,15 @@ def _decode(output: bytes, kind: Any) -> Any:
         return msgspec.json.decode(output, type=kind)
     except msgspec.MsgspecError as error:
         raise ResticError(f"cannot understand restic's output: {error}") from None
+
+
+def _file_system(path: str) -> str:
+    """Return the type of the file system on which `path` is or would be created, or "". This blocks."""
+    target = next(one for one in (Path(path), *Path(path).parents) if os.path.exists(one))
+    command = ("findmnt", "--noheadings", "--output=FSTYPE", f"--target={target}")
+    with suppress(OSError, subprocess.SubprocessError, IndexError):
+        return subprocess.check_output(command, text=True, timeout=ANSWER_TIMEOUT).split()[-1]  # the topmost
+    return ""
 
 
 def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
@@ -116,6 +127,12 @@ class ResticCommands:
         if parent.is_absolute() and not await asyncio.to_thread(os.path.isdir, parent):
             raise ResticError(f"{parent} does not exist: mount the storage there, on every node")
         await self._output(repository, "init", limit=ANSWER_TIMEOUT)
+
+    async def is_local(self, repository: Repository) -> bool:
+        """Return whether the location is a path on anything but a network file system."""
+        if not repository.location.startswith("/"):
+            return False
+        return not _REMOTE_FILE_SYSTEM.fullmatch(await asyncio.to_thread(_file_system, repository.location))
 
     async def identify(self, repository: Repository) -> str:
         """Return the repository's ID."""

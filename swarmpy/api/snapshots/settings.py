@@ -81,6 +81,8 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
     result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
     if update.repository or update.resume or update.test:
         is_new = old is None or old.repository.location != new.repository.location
+        if is_new and not update.force:
+            await _refuse_own_disk(context, state, new.repository)
         result = await _test(context, state, new.repository, may_create=is_new)
     if result["failed"] and not update.force:
         raise HttpError(
@@ -94,6 +96,16 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
             raise HttpError(409, "the snapshot settings were changed meanwhile: try again")
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=new))
     return result
+
+
+async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository: Repository) -> None:
+    """With several nodes, the test shows whether a path is shared. With one, it would pass on any disk."""
+    if len(state.nodes) == 1 and await restic_of(context).is_local(repository):
+        raise HttpError(
+            400,
+            f"{repository.location} is not on a network file system, so the snapshots would be lost with the "
+            "only node: mount other storage there, use S3 or SFTP, or accept that with --force",
+        )
 
 
 async def _test(

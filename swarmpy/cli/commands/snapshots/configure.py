@@ -35,10 +35,6 @@ def configure(parsed: ParsedArgs) -> int:
         echo(f"The repository works from {', '.join(reply['tested'])}.")
     for item in reply["failed"]:
         warn(f"Warning: snapshots will lack the volumes of node {item['node']}: {item['error']}")
-    if update.get("repository", {}).get("location", "").startswith("/") and len(reply["tested"]) == 1:
-        warn(
-            "Warning: with one node, nothing shows that the path is on another machine: make sure that it is"
-        )
     echo_lines(_describe(reply["settings"]))
     return 0
 

@@ -47,7 +47,11 @@ GROUP = CommandGroup(
                     LIST,
                     'Volumes to leave out, by name or pattern; replaces the list ("none" for none)',
                 ),
-                Flag("force", BOOL, "Store the settings even if some nodes cannot use the repository"),
+                Flag(
+                    "force",
+                    BOOL,
+                    "Accept a repository that some nodes cannot use, or on the only node's disk",
+                ),
                 Flag("freeze-timeout", POSITIVE_DURATION, "Longest time that a task is frozen (default 10s)"),
                 Flag("keep", STRING, 'Snapshots to keep, such as last=3,hourly=24,daily=7 (default "all")'),
                 Flag(
