@@ -23,6 +23,11 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.snapshot_nodes import probe_repository, remove_copies
 
+DEFAULT_KEEP_LAST = 5
+"""restic keeps only the latest of each hour or day. Without this, a snapshot taken just after an accident
+would remove the one from before it.
+"""
+
 
 class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The request's body. None keeps a setting."""
@@ -59,6 +64,8 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
     base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
     names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout")
     changes = {name: value for name in names if (value := getattr(update, name)) is not None}
+    if update.keep:
+        changes["keep"] = {"last": DEFAULT_KEEP_LAST} | update.keep
     new = replace(
         base, repository=repository, suspended=base.suspended and same and not update.resume, **changes
     )

@@ -124,3 +124,9 @@ def test_bad_settings_are_refused_without_quoting_a_credential(update, message):
     with pytest.raises((HttpError, InvalidArgument), match=message) as error:
         updated(NOON, SETTINGS, update)
     assert "hunter2" not in str(error.value)
+
+
+def test_a_policy_keeps_the_latest_snapshots_unless_it_says_how_many():
+    policies = {"hourly": 24}, {"hourly": 24, "last": 1}, {}
+    kept = [updated(NOON, SETTINGS, Update(keep=policy)).keep for policy in policies]
+    assert kept == [{"last": 5, "hourly": 24}, *policies[1:]]
