@@ -17,8 +17,10 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.traffic import http_get, traffic, wait_for_response
+from tests.plugins.prerequisites import missing_programs
 
-pytestmark = [pytest.mark.lab, pytest.mark.wireguard]
+_MISSING = missing_programs(tcpdump="tcpdump", wirefilter="vde2")
+pytestmark = [pytest.mark.lab, pytest.mark.wireguard, pytest.mark.skipif(bool(_MISSING), reason=_MISSING)]
 
 DELAY_SECONDS = int(os.environ.get("SWARMPY_DELAY_SECONDS", "60"))
 SECRET, CONTROL = "for-the-overlay-only", "sent-in-the-clear"

@@ -79,6 +79,8 @@ from swarmpy.compose.context import Context
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
+from swarmpy.lab import layout
+from swarmpy.lab.errors import LabError
 from swarmpy.model import acme, codec, compression, grants, messages, platforms, restic, user_tokens
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
@@ -788,6 +790,14 @@ def tunnel_endpoints(text: str) -> None:
     except ValueError:
         return
     assert tunnels.split_endpoint(tunnels.join_endpoint(*parsed)) == parsed
+
+
+@target(_joined(",", "=", "m1", "w1", "random", "1:1"))
+def lab_nat_flag(text: str) -> None:
+    with suppress(LabError):
+        kinds = layout.parse_nat(text)
+        assert set(kinds.values()) <= {"", *layout.NAT_KINDS}
+        assert ",".join(f"{name}={kind}" if kind else name for name, kind in kinds.items()) == text
 
 
 @target(
