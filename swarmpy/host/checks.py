@@ -237,6 +237,11 @@ def _builder(seen: Observed) -> Iterator[Finding]:
         )
 
 
+def other_managers(node: Mapping[str, Any]) -> list[str]:
+    """Return the addresses to test. Behind NAT, a manager may not reach its own, and does not dial it."""
+    return [manager["address"] for manager in node["managers"] if manager["id"] != node["id"]]
+
+
 def _ports(seen: Observed) -> Iterator[Finding]:
     if seen.node.get("state", "inactive") == "inactive":
         taken = [f"{port}/{protocol}" for port, protocol in PORTS if (port, protocol) in seen.bound_ports]

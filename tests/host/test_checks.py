@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 from swarmpy.host import probe
-from swarmpy.host.checks import DENIED, MIB, Observed, findings
+from swarmpy.host.checks import DENIED, MIB, Observed, findings, other_managers
 
 ENGINE = {
     "ServerVersion": "26.1.5+dfsg1",
@@ -129,6 +129,12 @@ def test_each_problem_is_found_and_names_its_fix(seen: Observed, check: str, sta
     assert (found.check, found.status) == (check, status)
     assert found.fix
     assert words in f"{found.message} {found.fix}"
+
+
+def test_a_manager_does_not_test_its_own_public_address() -> None:
+    managers = [{"id": "m1", "address": "192.0.2.1:2377"}, {"id": "m2", "address": "192.0.2.2:2377"}]
+    assert other_managers({"id": "m1", "managers": managers}) == ["192.0.2.2:2377"]
+    assert len(other_managers({"id": "w1", "managers": managers})) == 2
 
 
 def test_real_ports_are_detected_and_probed() -> None:

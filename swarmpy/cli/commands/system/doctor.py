@@ -120,7 +120,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
     else:
         engine, engine_error = try_get(paths.get("engine", ENGINE_HOST), "/info", "the Docker Engine")
     directories = [paths.get("state", str(STATE_DIR)), (engine or {}).get("DockerRootDir")]
-    managers = [manager["address"] for manager in status["node"]["managers"]] if status else []
+    managers = checks.other_managers(status["node"]) if status else []
     with ThreadPoolExecutor() as pool:
         errors = dict(zip(managers, pool.map(probe.connect_error, managers), strict=True))
     return checks.Observed(
