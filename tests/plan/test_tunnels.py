@@ -19,6 +19,7 @@ from swarmpy.plan import audit
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import tunnels as agent
 from swarmpy.plan.cluster.restore import restore
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
 from swarmpy.plan.problems.model import Facts
@@ -289,6 +290,19 @@ def test_an_isolated_node_is_a_problem(h):
     h.settle()
     [problem] = tunnel_problems(Facts(h.now, h.now, h.state, "m1", frozenset(), {}))
     assert (problem.name, "allow UDP port 51820" in problem.detail) == ("w2", True)
+
+
+def test_an_isolated_node_gets_only_the_tasks_that_fit_nowhere_else(h):
+    assert "w2" in h.tasks_per_node(h.create(spec("before", 4)))
+    h.cut = {frozenset({"w2"})}
+    h.settle()
+    assert h.tasks_per_node(h.create(spec("web", 6))) == {"m1": 2, "m2": 2, "w1": 2}
+    assert "allow UDP port 51820" in str(explain(h.state, "web").nodes)
+    pinned = spec("pinned", 1, template={"Placement": {"Constraints": ["node.hostname==w2"]}})
+    assert h.tasks_per_node(h.create(pinned)) == {"w2": 1}
+    h.cut = set()
+    h.settle()
+    assert "w2" in h.tasks_per_node(h.create(spec("after", 4)))
 
 
 def test_a_restored_cluster_keeps_its_tunnel(h):

@@ -38,10 +38,10 @@ from swarmpy.plan.rebalance.notes import rebalance_notes
 from swarmpy.plan.scheduler.explain import (
     NodeVerdict,
     cheapest_remedy,
-    disk_note,
     evaluate_nodes,
     format_bytes,
     format_cpus,
+    last_resort_note,
 )
 from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
@@ -431,6 +431,6 @@ def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
         for task in cluster_state.tasks_on(node.id)
         if holds_resources(task.status.state)
     )  # fmt: skip
-    if note := disk_note(node):
+    if note := last_resort_note(node):
         summary += f"; {note}"
     return Explanation("node", node.id, node.hostname, summary, cluster_state.at, tasks)

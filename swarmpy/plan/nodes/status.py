@@ -36,8 +36,18 @@ def is_shutting_down(node: Node | None) -> bool:
 
 
 def is_nearly_full(node: Node) -> bool:
-    """Return whether the node should get only the tasks that fit nowhere else, for lack of disk space."""
+    """Return whether the node is about to run out of disk space."""
     return node.description.disk is not None and node.description.disk.is_full
+
+
+def tunnel_problem(node: Node) -> str:
+    """Return why the tunnel that carries the node's overlays does not work, or ""."""
+    return node.tunnel.problem if node.tunnel and node.tunnel.active else ""
+
+
+def is_last_resort(node: Node) -> bool:
+    """Return whether the node should get only the tasks that fit nowhere else."""
+    return is_nearly_full(node) or bool(tunnel_problem(node))
 
 
 def is_usable(node: Node | None) -> bool:

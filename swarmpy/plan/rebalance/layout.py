@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Task
-from swarmpy.plan.nodes.status import is_nearly_full
+from swarmpy.plan.nodes.status import is_last_resort
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
@@ -75,7 +75,7 @@ class Replicas:
         self._eligible = {
             key
             for key, info in layout.infos.items()
-            if info.ready and not is_nearly_full(info.node) and passes_static_filters(required, info)
+            if info.ready and not is_last_resort(info.node) and passes_static_filters(required, info)
         }
         self._branches: dict[str, list[Branch]] = {}
         self._counts = Counter[Branch]()

@@ -11,7 +11,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resourc
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan import devices, features
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import availability
+from swarmpy.plan.nodes.status import availability, tunnel_problem
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.scheduler.filters import (
@@ -67,18 +67,21 @@ def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
         )
         for node in nodes
     ]
-    noted = map(_with_disk_note, nodes, results)
+    noted = map(_with_last_resort_note, nodes, results)
     return sorted(noted, key=lambda item: (item.node, item.node_id))
 
 
-def disk_note(node: Node) -> str:
+def last_resort_note(node: Node) -> str:
     """Return why the scheduler avoids the node although tasks fit on it, or ""."""
     disk = node.description.disk
-    return f"{disk.text}, so it gets only tasks that cannot run elsewhere" if disk and disk.is_full else ""
+    cause = disk.text if disk and disk.is_full else ""
+    if problem := tunnel_problem(node):
+        cause = f"has no working tunnel ({problem})"
+    return cause and f"{cause}, so it gets only tasks that cannot run elsewhere"
 
 
-def _with_disk_note(node: Node, verdict: NodeVerdict) -> NodeVerdict:
-    note = disk_note(node)
+def _with_last_resort_note(node: Node, verdict: NodeVerdict) -> NodeVerdict:
+    note = last_resort_note(node)
     return replace(verdict, reasons=(*verdict.reasons, note)) if note else verdict
 
 

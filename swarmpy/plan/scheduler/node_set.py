@@ -15,7 +15,7 @@ from swarmpy.model import ids
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan.allocator.attachments import NetworkSummary
-from swarmpy.plan.nodes.status import is_nearly_full
+from swarmpy.plan.nodes.status import is_last_resort
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     FILTERS,
@@ -118,8 +118,8 @@ class NodeSet:
         """Ranks of the nodes in `assumed`."""
         self._ready: NodeMask = 0
         """Nodes that accept new tasks."""
-        self.nearly_full: NodeMask = 0
-        """Nodes that get only the tasks that fit nowhere else, for lack of disk space."""
+        self.last_resort: NodeMask = 0
+        """Nodes that get only the tasks that fit nowhere else, for lack of disk space or of a tunnel."""
         self._nodes_by_load: dict[int, NodeMask] = {}
         """Nodes by number of active tasks."""
         self._feasible: dict[tuple[object, ...], tuple[Requirements, NodeMask]] = {}
@@ -301,12 +301,12 @@ class NodeSet:
             info = build_node_info(node, info.rank, state.tasks_on(node.id))
             self._replace_info(info)
             self._nodes_by_label.clear()
-            self.nearly_full = self.nearly_full | bit if is_nearly_full(node) else self.nearly_full & ~bit
             for key, (required, feasible) in self._feasible.items():
                 self._feasible[key] = (
                     required,
                     feasible | bit if passes_static_filters(required, info) else feasible & ~bit,
                 )
+        self.last_resort = self.last_resort | bit if is_last_resort(node) else self.last_resort & ~bit
         self._ready = self._ready | bit if info.ready else self._ready & ~bit
 
     def _replace_info(self, info: NodeInfo) -> None:
@@ -319,7 +319,7 @@ class NodeSet:
         reusable = {info.node.id: info for info in self.infos if info.node.id not in changed}
         self.infos, self.ranks, self._ready, self._nodes_by_load = [], {}, 0, {}
         self._feasible, self._full, self._nodes_by_label, self._filter_results = {}, {}, {}, {}
-        self.nearly_full = 0
+        self.last_resort = 0
         nodes = sorted(state.nodes.rows.values(), key=lambda node: tiebreak_key(node.id), reverse=True)
         for rank, node in enumerate(nodes):
             info = reusable.get(node.id) or build_node_info(node, rank, state.tasks_on(node.id))
@@ -327,7 +327,7 @@ class NodeSet:
             self.infos.append(info)
             self.ranks[node.id] = rank
             self._ready |= info.ready << rank
-            self.nearly_full |= is_nearly_full(node) << rank
+            self.last_resort |= is_last_resort(node) << rank
             self._nodes_by_load[info.active_tasks] = self._nodes_by_load.get(info.active_tasks, 0) | 1 << rank
             if rank % YIELD_EVERY == 0:
                 yield

@@ -255,7 +255,7 @@ class SchedulingPass:
         ranker = NodeRanker(
             self._node_set, task_group.fit_key, service_id, self._recent_failures(service_id, spec_version)
         )
-        last_resort = candidates & self._node_set.nearly_full
+        last_resort = candidates & self._node_set.last_resort
         for nodes in filter(None, (candidates ^ last_resort, last_resort)):
             if task_group.requirements.spread:
                 taken = candidates if nodes == last_resort else 0  # `_placed` lacks this group's tasks so far

@@ -11,7 +11,7 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove, VolumeUser
 from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import is_nearly_full, is_reachable
+from swarmpy.plan.nodes.status import is_last_resort, is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
@@ -131,7 +131,7 @@ def choose_target(
 
     def rank(info: NodeInfo) -> tuple[int, bool, bool, int]:
         occupied = any(is_occupied(state, name, info.node.id) for name in names)
-        return last_failure.get(info.node.id, 0), occupied, is_nearly_full(info.node), info.active_tasks
+        return last_failure.get(info.node.id, 0), occupied, is_last_resort(info.node), info.active_tasks
 
     obstacles: list[str] = []
     for info in sorted(infos, key=rank):
