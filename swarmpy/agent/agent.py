@@ -416,6 +416,10 @@ class Agent:
         handlers |= DiskStreams(self.disks, self._cluster_id).handlers() if self.disks else {}
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 
+    def tunnel_state(self) -> str:
+        """Return `NodeView.tunnel`."""
+        return self._tunnel.state([key for key, _ in self.managers if key != self._node_id])
+
     def _image_components(
         self, ports: ImagePorts | None, transport: RpcTransport
     ) -> tuple[ImageFetcher | None, dict[str, StreamHandler]]:

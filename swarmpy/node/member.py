@@ -169,6 +169,11 @@ class ClusterMember:
         return self._agent.description.balancer
 
     @property
+    def tunnel(self) -> str:
+        """See `NodeView.tunnel`."""
+        return self._agent.tunnel_state()
+
+    @property
     def problem(self) -> str:
         """The error that keeps this node from working, or ""."""
         failure = self._manager.problem if self._manager else None

@@ -130,6 +130,7 @@ class Node:
             cluster_id=member.record.cluster_id,
             certificate_validity=member.certificate_validity,
             balancer=member.balancer,
+            tunnel=member.tunnel,
         )
 
     @property

@@ -194,6 +194,8 @@ class NodeView:
     """Start and end of the node certificate's validity, in ns since the epoch."""
     balancer: str = ""
     """The load balancer in use, or "" if none is."""
+    tunnel: str = ""
+    """Whether another manager answers through WireGuard: up or down; "" without either."""
 
 
 @dataclass(frozen=True, slots=True)

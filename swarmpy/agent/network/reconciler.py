@@ -102,6 +102,7 @@ class NetworkReconciler:
         self.problems: dict[str, str] = {}
         self._backoff = Backoff(logger)
         self.probe_key, self._lost_peers = b"", frozenset[str]()
+        self._cut_off_peers = frozenset[str]()
         self._persist_probe_key = True
         self._effective_tables: dict[str, NetworkTable] | None = None
         self._saved_upstreams: dict[str, tuple[str, ...]] = {}
@@ -156,12 +157,19 @@ class NetworkReconciler:
         self._lost_peers = lost_peers
         self.changed()
 
+    def set_cut_off_peers(self, addresses: frozenset[str]) -> None:
+        """Treat the peers that the tunnel does not reach as lost, even those that have never replied."""
+        if addresses != self._cut_off_peers:
+            self._cut_off_peers = addresses
+            self.changed()
+
     @property
     def effective_tables(self) -> dict[str, NetworkTable]:
         """The tables with the endpoints on lost peers marked as not serving."""
         if self._effective_tables is None:
+            lost = self._lost_peers | self._cut_off_peers
             self._effective_tables = {
-                key: exclude_lost_peers(table, self._lost_peers) for key, table in self.tables.items()
+                key: exclude_lost_peers(table, lost) for key, table in self.tables.items()
             }
         return self._effective_tables
 

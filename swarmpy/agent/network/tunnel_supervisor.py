@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -12,7 +12,7 @@ from swarmpy.agent import journal
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.supervision import supervise
-from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelConfig, TunnelReport
+from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelConfig, TunnelPeer, TunnelReport
 from swarmpy.ports import Body, Channel, Clock, Disk, Entropy, StreamHandler
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ class TunnelSupervisor:
         self._reconciler: TunnelReconciler | None = None
         self._task: asyncio.Task[None] | None = None
         self._persists_keys = True
+        self._connected: dict[str, bool] = {}
+        """By node ID, whether the path in use answers. A peer is missing until that is known."""
 
     def _open(self) -> TunnelReconciler | None:
         if self._reconciler is None and (make_port := self._network.ports.tunnels) is not None:
@@ -49,7 +51,19 @@ class TunnelSupervisor:
 
     def _report(self, report: TunnelReport | None) -> None:
         self._monitor.set_address_ready(True)
+        self._connected = {peer.node_id: peer.connected for peer in report.peers} if report else {}
+        down = (peer.address for peer in self._peers() if self._connected.get(peer.node_id) is False)
+        self._network.set_cut_off_peers(frozenset(down))
         self._on_report(report)
+
+    def _peers(self) -> tuple[TunnelPeer, ...]:
+        return self._reconciler.config.peers if self._reconciler and self._reconciler.config else ()
+
+    def state(self, managers: Collection[str]) -> str:
+        """Return "up" if one of these other nodes answers, else "down"; "" without a tunnel or such nodes."""
+        if not (managers and self._network.tunnel_address):
+            return ""
+        return "up" if any(self._connected.get(key) for key in managers) else "down"
 
     async def restore(self) -> None:
         """Resume the tunnel of an earlier run. Raises OSError."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
+import pytest
 
 from swarmpy.agent.network.reconciler import VERIFY_INTERVAL
 from swarmpy.agent.observed import Sandbox
@@ -305,7 +306,8 @@ def test_exiting_container_is_not_drift():
     run_scenario(scenario)
 
 
-def test_backends_on_lost_peers_are_excluded_and_restored():
+@pytest.mark.parametrize("setter", ["set_lost_peers", "set_cut_off_peers"])
+def test_backends_on_lost_peers_are_excluded_and_restored(setter):
     async def scenario(scene: ReconcilerRig) -> None:
         whole = table("t1", "t2")
         away = msgspec.structs.replace(whole.endpoints[1], node_id="n2", vtep="192.0.2.2")
@@ -317,12 +319,12 @@ def test_backends_on_lost_peers_are_excluded_and_restored():
             return tuple(sorted(scene.worker.current_state().programmed["/ns/t1"].services[0].backends))
 
         assert backends() == ("10.0.1.1", "10.0.1.2")
-        scene.worker.set_lost_peers(frozenset({"192.0.2.2"}))
+        getattr(scene.worker, setter)(frozenset({"192.0.2.2"}))
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1",)
         # The table that is reported and saved is still the leader's.
         assert scene.worker.tables[whole.id] == whole
-        scene.worker.set_lost_peers(frozenset())
+        getattr(scene.worker, setter)(frozenset())
         await asyncio.sleep(0.5)
         assert backends() == ("10.0.1.1", "10.0.1.2")
 

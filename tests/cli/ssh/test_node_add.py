@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.cli.commands.swarm import underlay
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
@@ -32,6 +33,20 @@ def test_bad_arguments_stop_before_any_connection(
     assert done.code
     assert message in done.err
     assert daemon.cluster.requests == []
+
+
+@pytest.mark.parametrize("later", ["up", "down"])
+def test_join_warns_if_the_tunnel_stays_down(swarmpy: Run, daemon: FakeDaemon, monkeypatch, later) -> None:
+    states, info = iter(["down"]), daemon.cluster.info
+    monkeypatch.setattr(underlay, "JOIN_TIMEOUT", 0)
+
+    def with_tunnel():
+        joined = daemon.sent("POST", "/swarm/join")
+        return {"Swarm": {**info()["Swarm"], "SwarmpyTunnel": next(states, later) if joined else ""}}
+
+    monkeypatch.setattr(daemon.cluster, "info", with_tunnel)
+    done = swarmpy("join", "--token", daemon.cluster.tokens["Worker"], "192.0.2.1:2377")
+    assert (done.code, "Allow UDP" in done.err) == (0, later == "down")
 
 
 def test_join_reads_its_token_from_a_file_or_stdin(swarmpy: Run, daemon: FakeDaemon, tmp_path: Path) -> None:

@@ -156,10 +156,12 @@ def join(parsed: ParsedArgs) -> int:
     client = connect_or_start_daemon(parsed)
     try:
         client.call("POST", "/swarm/join", body)
-        role = "manager" if client.get("/info")["Swarm"].get("ControlAvailable") else "worker"
+        swarm = client.get("/info")["Swarm"]
     except KeyboardInterrupt:
         return report_interrupted("join the cluster")
-    echo(f"This node joined a swarm as a {role}.")
+    echo(f"This node joined a swarm as a {'manager' if swarm.get('ControlAvailable') else 'worker'}.")
+    if swarm.get("SwarmpyTunnel") == "down":
+        underlay.await_tunnel(client)
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The `--underlay` and `--wireguard-*` flags of `init` and `swarm update`."""
+"""The `--underlay` and `--wireguard-*` flags of `init` and `swarm update`, and the tunnel after `join`."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ FLAG_NAMES = frozenset({*_FIELDS, "wireguard-rotate-keys"})
 POLL_INTERVAL = 0.5
 SWITCH_TIMEOUT, ROTATION_TIMEOUT = 120.0, 30.0
 """Seconds to wait. The leader ends the check of a switch well before that."""
+JOIN_TIMEOUT = 20.0
+"""Seconds to wait for a new node's tunnel: enough to try three endpoints."""
 
 
 def read_spec(parsed: ParsedArgs) -> dict[str, Any]:
@@ -28,6 +30,18 @@ def confirm_created(client: Client, parsed: ParsedArgs) -> None:
     if parsed.get_str("underlay") == "wireguard" and client.get(PATH)["Mode"] != "wireguard":
         raise CommandError(
             "the cluster does not use WireGuard: run 'swarmpy swarm update --underlay wireguard'"
+        )
+
+
+def await_tunnel(client: Client) -> None:
+    """Wait until a manager answers through the tunnel of a node that has just joined. Warn if none does."""
+    warn("Waiting for the WireGuard tunnel...")
+    info = _poll(client, lambda one: one["Swarm"].get("SwarmpyTunnel") != "down", JOIN_TIMEOUT, "/info")
+    if info["Swarm"].get("SwarmpyTunnel") == "down":
+        warn(
+            "Warning: no manager answers through the tunnel, so tasks on this node are cut off. Allow UDP "
+            "from this node to the managers' WireGuard port (51820 by default), in their security "
+            "groups too. The node keeps trying; see 'swarmpy net doctor' on a manager."
         )
 
 
@@ -65,10 +79,12 @@ def _rotating(status: dict[str, Any]) -> list[str]:
     return sorted(node["Hostname"] for node in status["Nodes"] if node["Rotating"])
 
 
-def _poll(client: Client, is_done: Callable[[dict[str, Any]], bool], timeout: float) -> dict[str, Any]:
+def _poll(
+    client: Client, is_done: Callable[[dict[str, Any]], bool], timeout: float, path: str = PATH
+) -> dict[str, Any]:
     deadline = time.monotonic() + timeout
     while True:
-        status: dict[str, Any] = client.get(PATH)
+        status: dict[str, Any] = client.get(path)
         if is_done(status) or time.monotonic() > deadline:
             return status
         time.sleep(POLL_INTERVAL)
