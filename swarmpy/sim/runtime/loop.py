@@ -68,10 +68,13 @@ class Process:
 _CURRENT: ContextVar[Process | None] = ContextVar("process", default=None)
 SIMULATOR_CONTEXT = Context()
 """Context for the simulator's own callbacks, which belong to no process."""
+SIMULATOR_CONTEXT.run(_CURRENT.set, None)
 
 
 class SimTask(asyncio.Task[T]):
     """A task that hashes by sequence number, so that iteration order is independent of memory addresses."""
+
+    process: Process | None
 
     def __init__(
         self, coro: Any, *, loop: SimLoop, context: Context | None = None, name: str | None = None
@@ -79,6 +82,8 @@ class SimTask(asyncio.Task[T]):
         loop.task_count += 1
         self.number = loop.task_count
         owner = context if context is not None else copy_context()
+        if _CURRENT not in owner and isinstance(creator := asyncio.current_task(loop), SimTask):
+            owner.run(_CURRENT.set, creator.process)  # an empty context must not escape a kill
         self.process = owner.get(_CURRENT)
         super().__init__(coro, loop=loop, context=owner, name=name or f"task-{self.number}")
         if self.process is not None and not self.process.alive:

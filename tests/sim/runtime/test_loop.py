@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 
 import pytest
 
@@ -99,6 +100,27 @@ def test_killed_process_skips_finally_blocks() -> None:
         return list(seen)
 
     assert loop.run(main()) == []
+
+
+def test_a_task_with_an_empty_context_dies_with_its_process() -> None:
+    loop, process, ticks = SimLoop(), Process("node"), []
+
+    async def tick() -> None:
+        while True:
+            await asyncio.sleep(1)
+            ticks.append(loop.time())
+
+    async def parent() -> None:
+        await contextvars.Context().run(asyncio.create_task, tick())
+
+    async def main() -> None:
+        loop.spawn(process, parent())
+        await asyncio.sleep(2.5)
+        loop.kill(process)
+        await asyncio.sleep(10)
+
+    loop.run(main())
+    assert ticks == [1, 2]
 
 
 def test_kill_inside_callback() -> None:
