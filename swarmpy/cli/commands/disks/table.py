@@ -19,7 +19,10 @@ GROUP = CommandGroup(
             "prune",
             "Remove swarmpy's unused images and build cache from all nodes",
             "swarmpy.cli.commands.disks.handlers:prune",
-            flags=(Flag("dry-run", BOOL, "Show what would be removed, without removing it"),),
+            flags=(
+                Flag("dry-run", BOOL, "Show what would be removed, without removing it"),
+                Flag("force", BOOL, "Accepted as in Docker; this command never prompts", short="f"),
+            ),
         ),
     ),
     advice={"info": "Use 'swarmpy info'.", "events": "Use 'swarmpy events'."},
