@@ -35,10 +35,20 @@ class ApiError(CommandError):
 
 
 def resolve_host(flag: str) -> str:
-    """Return the daemon address from `flag`, SWARMPY_HOST, the context or the default, in that order."""
+    """Return the daemon address from `flag`, SWARMPY_HOST, the context or the default, in that order.
+
+    Raises CommandError for a token without an address: the local socket would ignore the token's limits.
+    """
     if host := flag or os.environ.get("SWARMPY_HOST", ""):
         return host
-    return context.host if (context := contexts.selected()) else DEFAULT_HOST
+    if context := contexts.selected():
+        return context.host
+    if os.environ.get("SWARMPY_TOKEN"):
+        raise CommandError(
+            "SWARMPY_TOKEN is set, but SWARMPY_HOST is not: set it to tcp://MANAGER:PORT, or unset "
+            "SWARMPY_TOKEN to use this machine's daemon"
+        )
+    return DEFAULT_HOST
 
 
 def is_ssh(host: str) -> bool:

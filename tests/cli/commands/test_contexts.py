@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.cli.main import main
 from swarmpy.client import contexts
 from swarmpy.client.tcp import Address, parse_addresses
 from tests.cli.conftest import Run
@@ -77,3 +78,10 @@ def test_a_contexts_token_is_only_for_its_address(swarmpy: Run, tmp_path: Path) 
     swarmpy("context", "use", "prod")
     assert "needs a token" in swarmpy("-H", "tcp://127.0.0.1:2", "node", "ls").err
     assert "bbbb" not in swarmpy("context", "ls", "--format", "json").out
+
+
+def test_a_token_without_an_address_never_uses_the_local_socket(monkeypatch, capsys):
+    monkeypatch.delenv("SWARMPY_HOST", raising=False)
+    monkeypatch.setenv("SWARMPY_TOKEN", TOKEN)
+    assert main(["service", "ls"]) == 1
+    assert "SWARMPY_HOST is not" in capsys.readouterr().err
