@@ -18,7 +18,7 @@ from swarmpy.adapters.wire.errors import dial_error
 from swarmpy.pki import authorization
 from swarmpy.pki.ca import DAY, CertificateAuthority
 from swarmpy.pki.certs import to_datetime
-from swarmpy.pki.identity import NodeIdentity, _load_key, bootstrap_context
+from swarmpy.pki.identity import NodeIdentity, bootstrap_context, load_key
 from swarmpy.ports import RemoteError, TransportError
 from tests.adapters.wire.conftest import NodeFactory, address_of
 
@@ -105,7 +105,7 @@ def forged(
 def context_of(town: NodeFactory, identity: NodeIdentity | None) -> ssl.SSLContext:
     context = bootstrap_context(town.authority.cert_pem)
     if identity is not None:
-        _load_key(context, identity)
+        load_key(context, identity.cert_pem, identity.key_pem)
     return context
 
 

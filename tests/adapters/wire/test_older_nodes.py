@@ -20,8 +20,8 @@ from swarmpy.pki.identity import (
     IdentityHolder,
     NodeIdentity,
     _load_ca_bundle,
-    _load_key,
     client_context,
+    load_key,
     server_context,
 )
 from swarmpy.ports import RemoteError, TransportError
@@ -36,7 +36,7 @@ def with_default_curves(made: ssl.SSLContext, identity: NodeIdentity, protocol: 
     context.verify_mode = made.verify_mode
     context.sslobject_class = made.sslobject_class
     _load_ca_bundle(context, identity.bundle_pem)
-    _load_key(context, identity)
+    load_key(context, identity.cert_pem, identity.key_pem)
     return context
 
 
