@@ -10,8 +10,9 @@ from swarmpy.agent.routes import RouteProxy
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.routes import Certificates
 from swarmpy.sim.fakes.routes import SimProxy
+from swarmpy.sim.runtime.loop import SimLoop
 
-pytestmark = pytest.mark.virtual_time
+EVENT_LOOP = SimLoop
 
 
 def table(*tasks):

@@ -5,15 +5,15 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import msgspec
-import pytest
 
 from swarmpy.manager.traffic import TrafficMeter, TrafficSampler
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams.traffic import Totals, Versions
+from swarmpy.sim.runtime.loop import SimLoop
 from tests.traffic import counts
 
-pytestmark = pytest.mark.virtual_time
+EVENT_LOOP = SimLoop
 
 
 class Nodes:
