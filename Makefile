@@ -6,13 +6,14 @@
 #   make test-full      adds the long cases
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
+#   make release-check  every suite that has not yet passed on this tree
 #   make demo           a real cluster on this machine (needs root)
 #   make clean          removes what these made in this folder
 
 SHELL := /bin/bash
 BIN := .venv/bin
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test-quick test test-full test-engines test-vagrant demo clean
+.PHONY: help setup lint test-quick test test-full test-engines test-vagrant release-check demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
@@ -57,6 +58,9 @@ test-engines: setup
 test-vagrant: EXTRAS = vagrant
 test-vagrant: setup
 	@$(BIN)/python -m tests.vagrant $(TESTFLAGS)
+
+release-check: setup
+	@$(BIN)/python -m tests.release_check $(STEPS)
 
 demo: setup
 	@$(BIN)/python -m swarmpy.lab.demo
