@@ -92,8 +92,9 @@ def test_snapshot_then_restore(cluster, repository):
     assert shell("cat /data/*; ls /data; stat -c '%u %g %a' /data") == "saved\nfile\n70 71 700\n"
 
     cluster.swarmpy("snapshot", "configure", "--disable")
-    cluster.reset()
-    cluster.swarmpy("volume", "rm", "--force", "--node", task["Node"], "notes")
+    cluster.swarmpy("service", "rm", "notes")
+    remove = ("volume", "rm", "--force", "--node", task["Node"], "notes")
+    wait_until(lambda: not cluster.swarmpy(*remove, check=False).returncode, 30, "the task has let go of it")
 
 
 @pytest.mark.full
