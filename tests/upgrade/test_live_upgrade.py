@@ -1,4 +1,4 @@
-"""A running cluster of version 0.1.0 is upgraded node by node."""
+"""A running cluster of a released version is upgraded node by node."""
 
 import os
 
@@ -7,6 +7,7 @@ import pytest
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import wait_until
+from tests.e2e.traffic import traffic
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.full]
@@ -19,8 +20,16 @@ def lab():
     labs.down(made.name, print)
 
 
+def wait_version(cluster, name, version):
+    asked = "m2" if name == "m1" else "m1"
+    shown = ["node", "inspect", name, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}"]
+    wait_until(
+        lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
+    )
+
+
 def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_path):
-    old = release.check_out(lab.folder / "release")
+    old = release.check_out(lab.folder / "release", "0.1.0")
     cluster = release.form(lab, old)
     names = cluster.managers + cluster.workers
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
@@ -32,11 +41,7 @@ def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_pa
     def replace(name, under=(), version=__version__):
         cluster.kill(name, "daemon")
         labs.start(lab, lab.node(name), "daemon", wrapper=under)
-        asked = "m2" if name == "m1" else "m1"
-        shown = ["node", "inspect", name, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}"]
-        wait_until(
-            lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
-        )
+        wait_version(cluster, name, version)
 
     for name, still_old in (("m1", "m2, m3"), ("m2", "m3")):
         replace(name)
@@ -64,3 +69,43 @@ def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_pa
     )
     assert cluster.swarmpy("secret", "ls", "--format", "{{.Name}}", node=follower).stdout == "s\n"
     assert {name: cluster.containers("web", name) for name in names} == before
+
+
+def test_a_locked_cluster_of_0_2_is_upgraded_under_load_and_keeps_its_settings(lab):
+    cluster = release.form(lab, release.check_out(lab.folder / "release", "0.2.0"))
+    names = cluster.managers + cluster.workers
+    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s", "--autolock=true")
+    key = cluster.swarmpy("swarm", "unlock-key", "-q").stdout
+    cluster.create("web", "--replicas", "4", "-p", "8080:80")
+    release.use_features_of_0_2(cluster)
+    cluster.wait_running("web", 4)
+
+    def observed():
+        settings = cluster.docker("info", "--format", "{{json .Swarm.Cluster.Spec}}").stdout
+        return settings, {
+            (name, one): cluster.containers(one, name) for name in names for one in ("web", "db")
+        }
+
+    before = observed()
+    with traffic(cluster, *(f"{lab.node(name).address}:8080" for name in names), rate=20) as load:
+        for name in names:
+            if name == "m2":
+                for words in (
+                    ("user", "create", "ci", "--role", "viewer"),
+                    ("service", "update", "-d", "--canary", "10%", "web"),
+                ):
+                    assert "upgrade or demote m2, m3" in cluster.swarmpy(*words, check=False).stderr
+            cluster.kill(name, "daemon")
+            labs.start(lab, lab.node(name), "daemon")
+            if name in cluster.managers:
+                cluster.swarmpy("swarm", "unlock", node=name, stdin=key)
+            wait_version(cluster, name, __version__)
+            assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
+        cluster.swarmpy("user", "create", "ci", "--role", "viewer")
+    load.assert_no_failures(min_requests=50)
+    assert observed() == before
+    assert (
+        cluster.swarmpy("exec", "db", "cat", "/data/table", "/run/secrets/password").stdout == "row\nsecond"
+    )
+    runs = cluster.swarmpy("service", "ps", "--format", "{{.CurrentState}}", "migrate").stdout
+    assert [line.split()[0] for line in runs.splitlines()] == ["Complete"]
