@@ -89,9 +89,10 @@ class MasterProcess:
         program, user = shutil.which("haproxy", path=haproxy.SEARCH_PATH), _user()
         if program is None:
             raise ProxyError(f"this node serves no routes: install {haproxy.REQUIREMENT} (package haproxy)")
+        nice = ("nice", "-n", str(max(0, -os.nice(0))))  # a flood of requests must not delay the daemon
         try:
             result = subprocess.run(
-                [program, "-f", str(self.directory / MAIN_FILE), *arguments],
+                [*nice, program, "-f", str(self.directory / MAIN_FILE), *arguments],
                 stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True,
                 errors="replace", env={}, cwd="/", user=user.pw_uid, group=user.pw_gid, extra_groups=[],
                 start_new_session=True, timeout=START_TIMEOUT, check=False,
