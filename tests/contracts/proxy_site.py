@@ -102,6 +102,7 @@ class Site:
             await self.release.wait()
         seen = {key.lower(): ",".join(request.headers.getall(key)) for key in request.headers}
         task = next(name for name, number in TASKS.items() if number == port)
+        seen["peer-port"] = request.transport.get_extra_info("peername")[1]
         return web.json_response(
             {**seen, "task": task, "path": request.raw_path, "size": len(await request.read())}
         )

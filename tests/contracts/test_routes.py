@@ -263,6 +263,16 @@ async def test_a_sticky_client_stays_on_its_version(site, tmp_path):
 
 
 @root
+async def test_connections_to_a_task_are_reused_however_it_was_added(site):
+    for task in ("t1", "t2", "t1"):  # in the file, and then through the runtime API
+        await site.apply({A: task})
+        async with site.client() as client:
+            seen = [await (await client.get("/")).json() for _ in range(5)]
+        assert ({one["task"] for one in seen}, len({one["peer-port"] for one in seen})) == ({task}, 1)
+        assert not await site.proxy.busy_tasks()
+
+
+@root
 async def test_a_refused_configuration_is_explained_and_the_last_one_keeps_serving(site, monkeypatch):
     await site.apply({A: "t1"})
     workers = await site.workers()

@@ -31,6 +31,9 @@ _NOT_FOUND = _PAGE.format("Not found", "No service has a route for this address.
 _TLS = "{ ssl_fc } or { so_name -m str tls }"
 _SECURE = "{ var(txn.scheme) -m str https }"
 
+_CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 5s"
+"""HAProxy's defaults. Version 2.6 omits them in `add server`, and then opens a connection per request."""
+
 _HANDOVER_RULES = (
     " http-request set-var(txn.route) str(handover) if { stopping }",
     " http-request allow if { var(txn.route) -m found }",
@@ -66,7 +69,8 @@ def server_name(server: Server) -> str:
 
 def server_arguments(backend: Backend, server: Server) -> str:
     """Return what follows a server's name, in the file and in `add server`."""
-    return f"{word(server.address)}:{server.port:d}{' proto h2' if backend.route.protocol == 'h2c' else ''}"
+    protocol = " proto h2" if backend.route.protocol == "h2c" else ""
+    return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{protocol}"
 
 
 def render(
