@@ -244,6 +244,7 @@ done
 
 @pytest.mark.usefixtures("patience_with_nodes")
 @pytest.mark.destructive
+@pytest.mark.full
 def test_dns_works_across_daemon_restart(cluster: Cluster, front: str) -> None:
     cluster.create("web", "--network", front, "--replicas", "2")
     cluster.create(

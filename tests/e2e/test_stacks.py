@@ -70,6 +70,7 @@ def files_with(cluster, text):
     return subprocess.run(words, capture_output=True, text=True, check=False).stdout.split()
 
 
+@pytest.mark.full
 @pytest.mark.traefik
 @pytest.mark.destructive
 @pytest.mark.usefixtures("patience_with_nodes")

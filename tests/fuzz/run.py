@@ -6,7 +6,7 @@ import time
 import tracemalloc
 from typing import Any
 
-from hypothesis import HealthCheck, Phase, given, seed, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings, strategies
 
 from tests.fuzz.targets import Target
 
@@ -43,6 +43,7 @@ def run_target(target: Target, examples: int, number: int | None = None) -> None
     )(given(target.strategy)(once))
     if number is not None:
         run = seed(number)(run)
+    strategies.text().validate()  # builds Unicode tables on first use, which takes 40 s while traced
     tracemalloc.start()
     try:
         run()
