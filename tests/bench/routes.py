@@ -139,7 +139,7 @@ def measure(cluster: Cluster, options: argparse.Namespace, samples: Samples) -> 
     for who, pattern in patterns.items():
         samples.add("idle proxy, one route: memory (MiB)", who, memory(cluster, "m1", pattern))
     growth = memory(cluster, "w2", "python.* daemon") - before
-    samples.add("idle worker's daemon: memory added by the first route (MiB)", OURS, growth)
+    samples.add("idle worker's daemon: memory added by the first overlay and route (MiB)", OURS, growth)
     for _ in range(options.rounds):
         for who in random.sample(list(PORTS), len(PORTS)):
             samples.add("requests per second", who, requests_per_second(cluster, who, options.seconds))

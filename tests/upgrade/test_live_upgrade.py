@@ -91,7 +91,7 @@ def test_a_locked_cluster_of_0_2_is_upgraded_under_load_and_keeps_its_settings(l
         for name in names:
             if name == "m2":
                 for words in (
-                    ("user", "create", "ci", "--role", "viewer"),
+                    ("swarm", "update", "--api-port", "2376"),
                     ("service", "update", "-d", "--canary", "10%", "web"),
                 ):
                     assert "upgrade or demote m2, m3" in cluster.swarmpy(*words, check=False).stderr
@@ -101,7 +101,7 @@ def test_a_locked_cluster_of_0_2_is_upgraded_under_load_and_keeps_its_settings(l
                 cluster.swarmpy("swarm", "unlock", node=name, stdin=key)
             wait_version(cluster, name, __version__)
             assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
-        cluster.swarmpy("user", "create", "ci", "--role", "viewer")
+        cluster.swarmpy("swarm", "update", "--api-port", "2376")
     load.assert_no_failures(min_requests=50)
     assert observed() == before
     assert (
