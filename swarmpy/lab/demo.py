@@ -19,6 +19,7 @@ from pathlib import Path
 
 from swarmpy.lab import interrupts, layout, pebble
 from swarmpy.lab import lab as labs
+from swarmpy.lab.cluster import use_pebble
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import CLIENT, Lab
 from swarmpy.lab.processes import wait_until
@@ -151,6 +152,7 @@ def _demo_https(lab: Lab, manager: str) -> None:
     variables, root, ca = lab.folder / "site.env", lab.folder / "issuing-root.pem", pebble.of_lab(lab)
     variables.write_text(f"IMAGE=registry:5000/busybox\nDOMAIN={SITE}\n")
     files = ["-c", os.path.relpath(SAMPLES / "from-source/compose.yaml"), "--env-file", str(variables)]
+    use_pebble(lab)
     _run_and_print(lab, manager, "swarm", "update", "--acme-email", "ops@example.com")
     _run_and_print(lab, manager, "stack", "deploy", "--build", "--quiet", *files, "site")
     root.write_text(_curl(lab, "--cacert", str(ca.ca_file), ca.root_url))
