@@ -103,22 +103,22 @@ class Container:
 
     def unpause(self) -> None:
         """Let it continue at once, and keep trying until the Engine knows that too."""
-        deadline, patience = time.monotonic() + RETRY_PERIOD, ANSWER_TIMEOUT / 2
+        deadline, backoff = time.monotonic() + RETRY_PERIOD, ANSWER_TIMEOUT / 2
         while time.monotonic() < deadline:
-            fallback = threading.Timer(patience, self.set_frozen, kwargs={"frozen": False})
+            fallback = threading.Timer(backoff, self.set_frozen, kwargs={"frozen": False})
             fallback.start()
             status, _ = self._request("POST", f"/containers/{self._key}/unpause")
             fallback.cancel()
             if status == 204:
                 return
             self.set_frozen(frozen=False)
-            time.sleep(patience)
+            time.sleep(backoff)
             while (details := self._inspect()) is None and time.monotonic() < deadline:
                 time.sleep(RETRY_INTERVAL)
             if not details or not details["State"]["Paused"]:
                 return
             self.set_frozen(frozen=True)  # the runtime refuses to resume what is not frozen
-            patience = min(2 * patience, 4 * ANSWER_TIMEOUT)
+            backoff = min(2 * backoff, 4 * ANSWER_TIMEOUT)
         self.set_frozen(frozen=False)
 
 
