@@ -86,9 +86,18 @@ def s3_server(directory, address="127.0.0.1"):
     names = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
     ports = free_ports(address, len(names))
     command = [
-        TOOLS / "weed", "server", "-s3", f"-dir={directory}", f"-ip={address}", f"-ip.bind={address}", "-s3.config=s3.json",
+        TOOLS / "weed", f"-logdir={directory}", "server", "-s3", f"-dir={directory}", f"-ip={address}", f"-ip.bind={address}", "-s3.config=s3.json",
         "-master.volumeSizeLimitMB=64", "-volume.max=100", "-master.telemetry=false", "-s3.port.iceberg=0",
         *(f"-{name}={port}" for name, port in zip(names, ports, strict=True)),
     ]  # fmt: skip
-    with serving(command, directory, address, ports[0]):
+    with ExitStack() as stack:
+        stack.callback(_remove_sockets, ports)
+        stack.enter_context(serving(command, directory, address, ports[0]))
         yield Repository(location=f"s3:http://{address}:{ports[0]}/backups", password=PASSWORD, env=S3_ENV)
+
+
+def _remove_sockets(ports):
+    """SeaweedFS creates a Unix socket in /tmp for most of its ports, and leaves it there."""
+    for port in ports:
+        for path in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+            path.unlink()
