@@ -12,6 +12,7 @@ pytest_plugins = [
     "tests.plugins.hypothesis_profiles",
     "tests.plugins.pickle_guard",
     "tests.plugins.prerequisites",
+    "tests.plugins.resume",
     "tests.plugins.scheduling",
 ]
 

@@ -18,12 +18,14 @@ from pathlib import Path
 from tests.conventions import ROOT
 
 STEPS = {
-    "test-full": ("make", "--no-print-directory", "test-full"),
+    "test-full": ("make", "--no-print-directory", "test-full", "TESTFLAGS=--resume={passed_tests}"),
     "test-engines": ("make", "--no-print-directory", "test-engines"),
     "qemu": (sys.executable, "-m", "tests.qemu"),
     "test-vagrant": ("make", "--no-print-directory", "test-vagrant"),
 }
-RESULTS = ".release-check.json"
+RESULTS = ".release-check"
+"""It has a directory for each tree."""
+NOT_RUN = {"outcome": "not run", "runs": 0, "minutes": 0}
 
 
 def tree_id(root: Path) -> str:
@@ -36,27 +38,33 @@ def tree_id(root: Path) -> str:
 
 def run(root: Path, steps: Mapping[str, Sequence[str]], only: Collection[str] = ()) -> int:
     """Run the steps, and record each result at once, so that an interrupted check can be resumed."""
-    tree, path = tree_id(root), root / RESULTS
-    results = json.loads(path.read_text()).get(tree, {}) if path.exists() else {}
+    tree = tree_id(root)
+    path = root / RESULTS / tree / "steps.json"
+    passed_tests = Path(RESULTS, tree, "passed-tests")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    results = json.loads(path.read_text()) if path.exists() else {}
     for name in only or steps:
-        if results.get(name, {}).get("passed"):
+        result = results.setdefault(name, dict(NOT_RUN))
+        if result["outcome"] == "passed":
             continue
+        result.update(outcome="interrupted", runs=result["runs"] + 1)
+        path.write_text(json.dumps(results))
         print(f"release-check: running {name}", flush=True)
         started = time.monotonic()
-        status = subprocess.run(
-            steps[name], cwd=root, env=os.environ | {"CI": "true"}, check=False
-        ).returncode
+        command = [word.format(passed_tests=passed_tests) for word in steps[name]]
+        status = subprocess.run(command, cwd=root, env=os.environ | {"CI": "true"}, check=False).returncode
         if tree_id(root) != tree:
             print(f"release-check: files changed during {name}, so its result does not count: run it again")
+            (root / passed_tests).unlink(missing_ok=True)
             return 1
-        results[name] = {"passed": not status, "minutes": round((time.monotonic() - started) / 60)}
-        path.write_text(json.dumps({tree: results}))
-    print(f"\nTree {tree}\n\n| Step | Result | Minutes |\n|---|---|---|")
-    for name in steps:
-        result = results.get(name, {})
-        outcome = "not run" if not result else "passed" if result["passed"] else "FAILED"
-        print(f"| {name} | {outcome} | {result.get('minutes', '')} |")
-    return int(not all(results.get(name, {}).get("passed") for name in steps))
+        result["outcome"] = "FAILED" if status else "passed"
+        result["minutes"] += round((time.monotonic() - started) / 60)
+        path.write_text(json.dumps(results))
+    rows = {name: results.get(name, NOT_RUN) for name in steps}
+    print(f"\nTree {tree}\n\n| Step | Result | Runs | Minutes |\n|---|---|---|---|")
+    for name, row in rows.items():
+        print(f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} |")
+    return int(any(row["outcome"] != "passed" for row in rows.values()))
 
 
 if __name__ == "__main__":

@@ -105,3 +105,25 @@ async def test_virtual_time_counts_timers_but_not_stalls() -> None:
 async def test_virtual_time_requires_marker() -> None:
     with pytest.raises(AssertionError, match="mark the test"):
         virtual_now()
+
+
+def test_resume_runs_only_what_has_not_passed(pytester):
+    pytester.makepyfile(
+        """
+        import pathlib, pytest
+
+        @pytest.fixture
+        def bad_teardown():
+            yield
+            assert pathlib.Path("fixed").exists()
+
+        def test_good(): pass
+        def test_bad(): assert pathlib.Path("fixed").exists()
+        def test_bad_teardown(bad_teardown): pass
+        """
+    )
+    words = ("-p", "tests.plugins.resume", "-p", "no:asyncio", "--resume=passed")
+    pytester.runpytest(*words).assert_outcomes(passed=2, failed=1, errors=1)
+    (pytester.path / "fixed").touch()
+    pytester.runpytest(*words).assert_outcomes(passed=2, deselected=1)
+    assert pytester.runpytest(*words).ret == 0
