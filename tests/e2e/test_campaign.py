@@ -9,14 +9,16 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import Cluster
-from tests.faults.campaign import begin, describe, run_case
+from tests.faults.campaign import describe, prepared, run_case
 from tests.faults.cases import CASES
 from tests.faults.disks import damage
 from tests.faults.harness import Harness
 from tests.faults.recorder import Recorder
 
+WITH_DATA = "daemon-leader"
+"""Only this case has the database and the snapshots, which take longer than the fault."""
 QUICK_CASES = [
-    "daemon-leader",
+    pytest.param(WITH_DATA, marks=[pytest.mark.postgres, pytest.mark.restic]),
     "daemon-slow",
     "stop-follower",
     "cut-dumb",
@@ -35,9 +37,7 @@ def field(cluster: Cluster) -> Iterator[Harness]:
     recorder = Recorder(sockets, SEED)
     recorder.begin()
     try:
-        made = Harness(cluster, recorder, random.Random(SEED))
-        begin(made)
-        yield made
+        yield Harness(cluster, recorder, random.Random(SEED))
     finally:
         recorder.end()
 
@@ -48,11 +48,13 @@ def field(cluster: Cluster) -> Iterator[Harness]:
 @pytest.mark.timeout(240)
 @pytest.mark.full
 def test_no_lost_writes_or_stale_reads(field: Harness, name: str) -> None:
-    outcome = run_case(CASES[name], field)
+    with prepared(field, data=name == WITH_DATA) as features:
+        outcome = run_case(CASES[name], field, features)
     print(describe(outcome))
     assert outcome.problems == []
     assert outcome.acked > 10
     assert outcome.reads > 10
+    assert outcome.checked["tokens"] > 0
 
 
 def test_damage_changes_only_first_half() -> None:

@@ -5,6 +5,8 @@
     python -m tests.faults --only daemon --budget 600         cases or families whose name contains "daemon"
     python -m tests.faults --kills 200                        exactly 200 kills of daemons, Engines and nodes
     python -m tests.faults --only daemon-leader --kills 50    50 kills of one kind
+    python -m tests.faults --underlay wireguard               over the WireGuard underlay
+    python -m tests.faults --no-data                          without the database and the snapshots
     python -m tests.faults --list                             list the cases
     python -m tests.faults --results FILE --write             append outcomes to FILE, and write the table of
                                                               all of them to docs/reference/reliability.md
@@ -25,6 +27,7 @@ from collections.abc import Sequence
 from itertools import chain, islice
 from pathlib import Path
 
+from tests import postgres
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
 from tests.faults import report
@@ -33,6 +36,7 @@ from tests.faults.campaign import (
     campaign,
     cases_for_kills,
     missing_programs,
+    prepared,
     problem_lines,
     rounds,
     shuffled_round,
@@ -63,6 +67,8 @@ def main() -> int:
         print(f"no case's name or family holds {asked.only!r}; --list names them", file=sys.stderr)
         return 2
     missing = {case.name: lack for case in chosen if (lack := missing_programs(case))}
+    if asked.data and not postgres.installation():
+        missing["the database"] = "postgresql is not installed: run tools/setup.sh test, or add --no-data"
     if missing:
         for name, lack in missing.items():
             print(f"NOTHING WAS SHOWN: {name}: {lack}", file=sys.stderr)
@@ -103,6 +109,10 @@ def _parse_args() -> argparse.Namespace:
         metavar="KIND",
         help="cases or families whose name holds one of these",
     )
+    parser.add_argument("--underlay", choices=("plain", "wireguard"), default="plain", help="of the lab")
+    parser.add_argument(
+        "--no-data", dest="data", action="store_false", help="run no database and take no snapshots"
+    )
     parser.add_argument("--list", action="store_true", help="name the cases")
     parser.add_argument(
         "--results", type=Path, help="append outcomes to this file; the table is of all it holds"
@@ -128,7 +138,7 @@ def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) 
         print(f"[{time.monotonic() - started:6.1f}s] {line}", flush=True)
 
     outcomes: list[Outcome] = []
-    with temporary_lab(f"faults-{os.getpid()}") as lab:
+    with temporary_lab(f"faults-{os.getpid()}", underlay=asked.underlay) as lab:
         cluster = Cluster(lab)
         sockets = [
             Path(cluster.socket(manager, "SWARMPY_HOST").removeprefix("unix://"))
@@ -138,10 +148,11 @@ def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) 
         recorder.begin()
         try:
             field = Harness(cluster, recorder, rng)
-            for outcome in campaign(field, cases, budget=budget, logs=asked.logs, tell=tell):
-                outcomes.append(outcome)
-                if asked.results:
-                    report.append(asked.results, outcome)
+            with prepared(field, data=asked.data) as features:
+                for outcome in campaign(field, features, cases, budget=budget, logs=asked.logs, tell=tell):
+                    outcomes.append(outcome)
+                    if asked.results:
+                        report.append(asked.results, outcome)
         finally:
             recorder.end()
     return outcomes

@@ -10,7 +10,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,8 @@ from tests.e2e.cluster import wait_until
 from tests.e2e.traffic import traffic, wait_for_response
 from tests.faults import disks, upgrades  # noqa: F401 - importing registers their cases
 from tests.faults.cases import CASES, Case
-from tests.faults.harness import MAX_DOWNTIME, PORT, WAIT_TIMEOUT, Containers, Harness
+from tests.faults.features import Feature, workload
+from tests.faults.harness import DATABASE, MAX_DOWNTIME, PORT, WAIT_TIMEOUT, WATCHED, Containers, Harness
 
 RATE = 20.0
 """Requests per second sent to the published port during a case."""
@@ -47,6 +48,9 @@ class Outcome(msgspec.Struct, kw_only=True):
     problems: list[str]
     figures: dict[str, float] = {}
     counts: dict[str, int] = {}
+    checked: dict[str, int] = {}
+    """See `Harness.checked`."""
+    underlay: str = "plain"
     acked: int = 0
     reads: int = 0
     keeps: bool = False
@@ -101,22 +105,29 @@ def missing_programs(case: Case) -> str:
     return f"{' '.join(missing)} is not installed: apt-get install {' '.join(missing)}" if missing else ""
 
 
-def run_case(case: Case, field: Harness) -> Outcome:
+def run_case(case: Case, field: Harness, features: Sequence[Feature]) -> Outcome:
     """Run one case on a healthy cluster and check the result."""
     field.begin()
     field.recorder.forget()
     started, reads = time.monotonic(), field.recorder.reads()
     problems: list[str] = []
-    before = field.containers() if case.keeps else {}
+    kept = (*WATCHED, DATABASE)
+    before = field.containers(kept) if case.keeps else {}
     restarts, load, hopeless = None, None, False
     try:
-        with traffic(field.cluster, *targets(field), rate=RATE) if case.keeps else nullcontext() as load:
+        with ExitStack() as clients:
+            if case.keeps:
+                load = clients.enter_context(traffic(field.cluster, *targets(field), rate=RATE))
+            for feature in features:
+                clients.enter_context(feature.during(keeps=case.keeps))
             case.play(field)
             field.figures["whole again"] = field.await_whole()
         if case.keeps:
-            restarts = None if field.away > MAX_DOWNTIME else differences(before, field.containers())
+            restarts = None if field.away > MAX_DOWNTIME else differences(before, field.containers(kept))
             if restarts:
                 problems.append(f"{restarts} containers were restarted, removed or made")
+        for feature in features:
+            feature.check()
     except Exception as error:  # any error becomes the case's result
         problems.append(f"{type(error).__name__}: {error}")
         traceback.print_exc()
@@ -132,6 +143,7 @@ def run_case(case: Case, field: Harness) -> Outcome:
         case=case.name, family=case.family, date=f"{datetime.now(UTC):%Y-%m-%d}", commit=commit(),
         load=os.getloadavg()[0], patience=field.recorder.timeout, seconds=time.monotonic() - started,
         problems=problems, figures=dict(field.figures), counts=dict(field.counts), acked=field.recorder.acked(),
+        checked=dict(field.checked), underlay=field.lab.underlay,
         reads=field.recorder.reads() - reads, keeps=case.keeps, restarts=restarts, requests=result.get("sent"),
         failed=result.get("failed"), slowest=result.get("slowest", 0.0), hopeless=hopeless or bool(dead),
     )  # fmt: skip
@@ -179,15 +191,20 @@ def recover(field: Harness) -> bool:
 
 
 def campaign(
-    field: Harness, cases: Iterable[Case], *, budget: float, logs: Path, tell: Callable[[str], None]
+    field: Harness,
+    features: Sequence[Feature],
+    cases: Iterable[Case],
+    *,
+    budget: float,
+    logs: Path,
+    tell: Callable[[str], None],
 ) -> Iterator[Outcome]:
     """Run `cases` until `budget` seconds have passed or the cluster fails to recover."""
-    begin(field)
     end = time.monotonic() + budget
     for case in cases:
         if time.monotonic() > end:
             return
-        outcome = run_case(case, field)
+        outcome = run_case(case, field, features)
         tell(describe(outcome))
         yield outcome
         if outcome.problems:
@@ -197,11 +214,14 @@ def campaign(
             return
 
 
-def begin(field: Harness) -> None:
-    """Create the monitored services and wait until they respond."""
+@contextmanager
+def prepared(field: Harness, *, data: bool) -> Iterator[list[Feature]]:
+    """Create the monitored services and the features' `workload`, and wait until they respond."""
     field.prepare()
     for target in targets(field):
         wait_for_response(field.cluster, "c1", target)
+    with workload(field, data=data) as features:
+        yield features
 
 
 def describe(outcome: Outcome) -> str:
@@ -211,6 +231,7 @@ def describe(outcome: Outcome) -> str:
     if outcome.keeps:
         line += f", {outcome.requests or 0} requests"
         line += "; containers were not judged" * (outcome.restarts is None)
+    line += "".join(f", {what} {number}" for what, number in outcome.checked.items())
     return line + "".join(f"\n    PROBLEM {text}" for text in outcome.problems)
 
 

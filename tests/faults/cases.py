@@ -321,7 +321,7 @@ def _steal(field: Harness, thief: str, owner: str) -> None:
     kept.mkdir()
     _move(state, kept)
     try:
-        shutil.copytree(field.home(owner), state, dirs_exist_ok=True)
+        shutil.copytree(field.home(owner), state, dirs_exist_ok=True, ignore=shutil.ignore_patterns("restic"))
         field.strike(owner, thief)
         field.start([thief], "daemon", joins=False)
         field.count("identities stolen")

@@ -6,6 +6,7 @@ import json
 import random
 import signal
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -20,8 +21,10 @@ from tests.e2e.cluster import Cluster, wait_until
 from tests.faults.recorder import FAILURES, Recorder
 
 STEADY, EVERY, PULSE = "steady", "every", "pulse"
+DATABASE = "app_db"
 REPLICAS = 5
 PORT = 8080
+HOST = "steady.test"
 WATCHED = (STEADY, EVERY)
 WAIT_TIMEOUT = 60.0
 """Default timeout for waits, in seconds."""
@@ -52,6 +55,8 @@ class Harness:
         """The case's measurements, in seconds."""
         self.counts: dict[str, int] = {}
         """Counts of injected faults, by name."""
+        self.checked: Counter[str] = Counter()
+        """Counts of what the features' clients have checked, by name."""
         self.problems: list[str] = []
         self.away = 0.0
         """The longest downtime of a daemon or Engine, in seconds; see MAX_DOWNTIME."""
@@ -60,7 +65,8 @@ class Harness:
 
     def prepare(self) -> None:
         """Create the services that must survive every fault."""
-        self.cluster.create(STEADY, "--replicas", str(REPLICAS), "-p", f"{PORT}:80")
+        served = ("-p", f"{PORT}:80", "--route", f"{HOST},port=80,tls=internal")
+        self.cluster.create(STEADY, "--replicas", str(REPLICAS), *served)
         self.cluster.create(EVERY, "--mode", "global")
         self.cluster.create(
             PULSE, "--replicas", "0", "--stop-grace-period", "1s", image="registry:5000/sleeper:latest"
@@ -71,7 +77,7 @@ class Harness:
         """Reset the measurements for a new case."""
         self.figures, self.counts, self.problems, self.struck = {}, {}, [], []
         self.struck_at = self.felt_at = 0.0
-        self.away, self._gone = 0.0, {}
+        self.away, self._gone, self.checked = 0.0, {}, Counter()
         self.repair()
 
     # -------------------------------------------------- faults
@@ -324,14 +330,22 @@ class Harness:
         """
         return not self.missing()
 
-    def containers(self) -> Containers:
-        """Return the monitored services' running containers, as reported by the Engines."""
+    def engine(self, node: str, path: str, **filters: str) -> Any:
+        """GET `path` from a node's Engine, or return None if there is no such object."""
+        query = quote(json.dumps({key: [value] for key, value in filters.items()}))
+        engine = nodes.engine_socket(self.lab, self.lab.node(node))
+        status, body = engine_client.request(engine, "GET", f"{path}?all=1&filters={query}")
+        assert status in (200, 404), f"the Engine of {node} answers {status}: {body!r}"
+        return json.loads(body) if status == 200 else None
+
+    def containers(self, services: Sequence[str] = WATCHED) -> Containers:
+        """Return the services' running containers, as reported by the Engines."""
         found: Containers = {}
         for name in self.members:
             engine = nodes.engine_socket(self.lab, self.lab.node(name))
             try:
                 found[name] = {
-                    item: _run_marker(engine, item) for service in WATCHED for item in _ids(engine, service)
+                    item: _run_marker(engine, item) for service in services for item in _ids(engine, service)
                 }
             except FAILURES:
                 found[name] = {}

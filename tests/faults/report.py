@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import statistics
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
@@ -31,6 +32,14 @@ LABELS = {
     "first write after the cables are mended": "partition healed to first write",
 }
 """Display names for keys of `Outcome.figures`. The keys themselves are stored in results files."""
+FEATURE_LINES = {
+    "https": "HTTPS requests through a route: {https:,}.",
+    "tokens": "Tokens acknowledged: {tokens:,}; revoked: {revocations:,}.",
+    "rows": "Database rows acknowledged: {rows:,}. Cases that hit the database's node: {database faults}.",
+    "snapshots": "Snapshots during the cases: {snapshots:,}, of which {complete snapshots:,} were complete.",
+    "wireguard": "Cases over the WireGuard underlay: {wireguard}.",
+}
+"""Lines for the sums of `Outcome.checked`, each shown if its key's sum is not zero."""
 
 
 def label(key: str) -> str:
@@ -154,9 +163,18 @@ def _totals(outcomes: Sequence[Outcome]) -> list[str]:
         f"{sum(not item.counts.get(DAEMONS) for item in kept)} other cases that must not affect any. Cases "
         "not checked, because a daemon's restart exceeded the heartbeat timeout or the case was aborted: "
         f"{len(keeping) - len(kept)}.",
+        *_features(outcomes),
         *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
         *_combined(outcomes, ELSEWHERE, LOSSES, "Tasks rescheduled, {} machine kills"),
     ]
+
+
+def _features(outcomes: Sequence[Outcome]) -> list[str]:
+    """Format how much of each feature was checked. What failed is among the table's problems."""
+    total = sum((Counter(item.checked) for item in outcomes), Counter(
+        wireguard=sum(item.underlay == "wireguard" for item in outcomes)
+    ))  # fmt: skip
+    return [f"- {line.format_map(total)}" for key, line in FEATURE_LINES.items() if total[key]]
 
 
 def _histogram(outcomes: Sequence[Outcome]) -> list[str]:

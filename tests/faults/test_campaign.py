@@ -55,13 +55,14 @@ def fail_recovery(*_: object) -> None:
 
 def test_unrecovered_cluster_ends_campaign(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """The outcome and logs are saved, and no further case runs."""
-    lab = SimpleNamespace(members=[], folder=tmp_path)
+    lab = SimpleNamespace(members=[], folder=tmp_path, underlay="plain")
     field = Harness(SimpleNamespace(lab=lab, managers=[], workers=[]), Recorder([], 1), random.Random(1))
     monkeypatch.setattr(field.recorder, "dead", list)
     monkeypatch.setattr(Harness, "heal", fail_recovery)
-    monkeypatch.setattr(campaign, "begin", lambda _: None)
     case, said = Case("a", "b", failing_case, keeps=False, weight=1, needs=(), kills=0), list[str]()
-    played = list(campaign.campaign(field, [case] * 3, budget=60, logs=tmp_path / "logs", tell=said.append))
+    played = list(
+        campaign.campaign(field, [], [case] * 3, budget=60, logs=tmp_path / "logs", tell=said.append)
+    )
     assert [item.problems for item in played] == [["OSError: it broke off", "the cluster did not come back"]]
     assert list((tmp_path / "logs").iterdir())
     assert said[-1].startswith("THE CAMPAIGN ENDS HERE")

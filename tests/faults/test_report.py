@@ -84,6 +84,16 @@ def test_lost_writes_are_counted() -> None:
     assert "- 9 acknowledged writes and 8 reads: 2 were lost, stale or never written." in report.table([lost])
 
 
+def test_only_features_that_ran_are_shown() -> None:
+    runs = [outcome("engine", 1.0, checked={"https": 600, "snapshots": 1}) for _ in range(2)]
+    text = report.table(runs)
+    assert (
+        "- HTTPS requests through a route: 1,200.\n- Snapshots during the cases: 2, of which 0 were" in text
+    )
+    assert "WireGuard" not in text
+    assert "WireGuard underlay: 1." in report.table([*runs, outcome("engine", 1.0, underlay="wireguard")])
+
+
 def test_outcomes_are_saved(tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     report.append(kept, outcome("engine", 1.0))
