@@ -12,7 +12,7 @@ from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
-from swarmpy.model.specs import SECOND
+from swarmpy.model.specs import SECOND, endpoint_view
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
@@ -400,9 +400,10 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
         test = container.healthcheck.test if container.healthcheck else ()
         if test and test[0] != "NONE":
             return [f"started on node {hostname}, but not healthy yet"]
-        ports, timeout = readiness.awaited_ports(task.endpoint), readiness.wait_timeout(labels)
-        if ports and timeout:
-            listens = f"waiting up to {timeout:g} s for it to listen on {readiness.format_ports(ports)}"
+        ports, routed = readiness.awaited_ports(task.endpoint), endpoint_view(task.endpoint).routed
+        if (ports or routed) and (timeout := readiness.wait_timeout(labels, routed=routed)):
+            awaited = "the ports of its routes" if routed else readiness.format_ports(ports)
+            listens = f"waiting up to {timeout:g} s for it to listen on {awaited}"
             return [
                 f"starting on node {hostname}: {listens} (an image with a health check must become healthy)"
             ]

@@ -329,6 +329,31 @@ def test_await_lists_all_ports() -> None:
     assert report.warning == "nothing listened on TCP port 81 within 20 s"
 
 
+@pytest.mark.parametrize(
+    ("route", "listening", "elapsed", "outcome"),
+    [
+        ("a.test,port=80", {81}, 299.0, "waits"),
+        ("a.test,port=80", {81}, 300.0, "fails"),
+        ("a.test,port=80", {80}, 9.0, "waits"),
+        ("a.test,port=80", {80}, 10.0, "runs"),
+        ("a.test,port=80;b.test,port=82", {80, 81}, 300.0, "fails"),
+        ("a.test,port=80,maintenance=true", {81}, 0.0, "runs"),
+    ],
+)
+def test_a_task_never_runs_without_listening_on_its_routes_port(route, listening, elapsed, outcome) -> None:
+    task = local(TaskState.STARTING)
+    endpoint = json.dumps({"Ports": [{"TargetPort": 81}], "Routed": True})
+    routed = msgspec.structs.replace(
+        task.assigned, endpoint=endpoint, service_labels={"io.swarmpy.routes": route}
+    )
+    sockets = readiness.SocketState(frozenset(listening), elapsed)
+    actions = decide(
+        msgspec.structs.replace(task, assigned=routed), container("running", pid=9, sockets=sockets)
+    )
+    kinds = {"waits": [readiness.AwaitPorts], "fails": [n.Report, n.Stop], "runs": [n.Report]}
+    assert [type(action) for action in actions] == kinds[outcome]
+
+
 def test_invalid_wait_label_uses_default() -> None:
     """Managers reject it, but those of another version may not."""
     assert [readiness.wait_timeout({readiness.LABEL: text}) for text in ("ten", "-1s", "2h", "")] == [

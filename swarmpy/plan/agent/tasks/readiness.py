@@ -2,7 +2,8 @@
 
 Such a task would otherwise get traffic as soon as its process exists, and connections would be refused until
 it listens. A task that has routes or publishes TCP ports therefore stays in STARTING until every target port
-has a listener in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker.
+has a listener in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker,
+unless a route's port is closed: such a task fails, so that it never replaces one that serves.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ LABEL = "io.swarmpy.listen-wait"
 """Service label with the readiness timeout, as a duration such as 30s. 0s disables the wait."""
 DEFAULT_WAIT = 10.0
 """The timeout in seconds for services without the label."""
+ROUTE_WAIT = 300.0
+"""The same while a route's port is closed. It is long because the task then fails."""
 MAX_WAIT = 3600.0
 
 
@@ -63,10 +66,10 @@ def parse_wait(text: str) -> float | None:
     return seconds if 0 <= seconds <= MAX_WAIT else None
 
 
-def wait_timeout(labels: Mapping[str, str]) -> float:
+def wait_timeout(labels: Mapping[str, str], *, routed: bool = False) -> float:
     """Return the service's readiness timeout in seconds, or the default if absent or invalid."""
     seconds = parse_wait(labels.get(LABEL, ""))
-    return DEFAULT_WAIT if seconds is None else seconds
+    return (ROUTE_WAIT if routed else DEFAULT_WAIT) if seconds is None else seconds
 
 
 def awaited_ports(endpoint: str) -> frozenset[int]:
@@ -82,17 +85,17 @@ def _routes(assigned: AssignedTask) -> list[Route]:
         return []
     from swarmpy.model.labels.routes import routes_of
 
-    return [route for route in routes_of(assigned.service_labels) if not route.redirect]
+    return [
+        route for route in routes_of(assigned.service_labels) if not (route.redirect or route.maintenance)
+    ]
 
 
-def route_port_error(assigned: AssignedTask, exposed: Sequence[int]) -> str:
-    """Return why the task cannot serve its routes with a container that exposes these ports, or ""."""
-    return next(filter(None, (route.port_error(exposed) for route in _routes(assigned))), "")
+def _route_ports(assigned: AssignedTask, exposed: Sequence[int]) -> frozenset[int]:
+    return frozenset(route.port or (exposed[0] if exposed else 0) for route in _routes(assigned)) - {0}
 
 
 def _task_ports(assigned: AssignedTask, exposed: Sequence[int]) -> frozenset[int]:
-    routed = {route.port or (exposed[0] if exposed else 0) for route in _routes(assigned)}
-    return awaited_ports(assigned.endpoint) | routed - {0}
+    return awaited_ports(assigned.endpoint) | _route_ports(assigned, exposed)
 
 
 class StartedContainer(Protocol):
@@ -119,6 +122,20 @@ class StartedContainer(Protocol):
         """The TCP ports that it exposes."""
 
 
+def route_error(assigned: AssignedTask, one: StartedContainer) -> str:
+    """Return why a starting task cannot serve its routes, or "" if it can or still may."""
+    for route in _routes(assigned):
+        if error := route.port_error(one.exposed_ports):
+            return error
+    closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
+    if remaining or not (closed := closed & _route_ports(assigned, one.exposed_ports)):
+        return ""
+    return (
+        f"{_timeout_message(assigned, closed, routed=True)}: the task must listen on its route's port, on "
+        f"0.0.0.0; if it needs longer, add a health check or raise the label {LABEL}"
+    )
+
+
 def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | str:
     """Return the ports to wait for, a warning if the wait timed out, or "" if the container is ready."""
     closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
@@ -139,7 +156,8 @@ def missing_ports(
 
     A health check (`health` is not "") takes precedence and disables the wait.
     """
-    timeout = wait_timeout(assigned.service_labels)
+    routed = not _route_ports(assigned, exposed) <= sockets.ports
+    timeout = wait_timeout(assigned.service_labels, routed=routed)
     if health or sockets.unreadable or not timeout:
         return frozenset(), 0.0
     return _task_ports(assigned, exposed) - sockets.ports, max(0.0, timeout - sockets.elapsed)
@@ -151,6 +169,6 @@ def format_ports(ports: Iterable[int]) -> str:
     return f"TCP port{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
 
 
-def _timeout_message(assigned: AssignedTask, ports: Iterable[int]) -> str:
-    """Return the warning for a task that becomes RUNNING without listening."""
-    return f"nothing listened on {format_ports(ports)} within {wait_timeout(assigned.service_labels):g} s"
+def _timeout_message(assigned: AssignedTask, ports: Iterable[int], *, routed: bool = False) -> str:
+    timeout = wait_timeout(assigned.service_labels, routed=routed)
+    return f"nothing listened on {format_ports(ports)} within {timeout:g} s"

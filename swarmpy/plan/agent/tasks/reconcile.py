@@ -168,7 +168,7 @@ def _plan_wanted(
         return _plan_missing(now, node_state, local)
     if container.alive:
         if local.status.state < TaskState.RUNNING and container.pid:  # a mere listing has no exposed ports
-            violation = violation or readiness.route_port_error(local.assigned, container.exposed_ports)
+            violation = violation or readiness.route_error(local.assigned, container)
         return _plan_alive(now, local, container, violation)
     if container.state == "created":
         return _plan_created(now, node_state, local, container)
