@@ -25,7 +25,16 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan.admission import autoscale, cron, dependencies, images, limits, placement, validate
+from swarmpy.plan.admission import (
+    autoscale,
+    cron,
+    dependencies,
+    images,
+    limits,
+    placement,
+    single_writer,
+    validate,
+)
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -91,6 +100,8 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     updated, warnings = apply_update(now, state, service, command)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
+    if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
+        single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)

@@ -44,7 +44,6 @@ def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> l
     return [
         *_anonymous(state, old, new),
         *_renamed(state, old, new),
-        *_no_longer_single(state, old, new),
         *_twins(state, old, new),
         *_unpinned(state, old, new),
         *islice(_parted_from_data(state, new), MAX_LISTED),
@@ -193,22 +192,6 @@ def _renamed(state: ClusterState, old: Service | None, new: Service) -> Iterator
         yield (
             f"volume {listed(fresh)} takes the place of {listed(unused)}, whose data is kept but not copied: "
             "use 'swarmpy volume export' and 'import' to take it over"
-        )
-
-
-def _no_longer_single(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    if old is None or affinity.has_one_replica(new) or not affinity.protects_data(state, new):
-        return
-    first, second = (task_volumes(state, _sample(state, new, slot), "", new) for slot in (1, 2))
-    before = (
-        affinity.exclusive_volumes(state, old, _sample(state, new, 1))
-        if affinity.has_one_replica(old)
-        else ()
-    )
-    if names := [name for name in before if name in first and name in second and state.volumes_named(name)]:
-        yield (
-            f"volume {listed(names)} is not replicated: the new replicas get clients, but an empty volume on "
-            "other nodes; a database needs one replica, or a volume name with {{.Task.Slot}}"
         )
 
 

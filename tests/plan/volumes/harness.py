@@ -62,11 +62,11 @@ class VolumeHarness(PlanHarness):
         self.plan()
         return result.warnings
 
-    def deploy(self, text: str) -> tuple[str, ...]:
+    def deploy(self, text: str, *, stack_rollback: bool = False) -> tuple[str, ...]:
         """Create or update a service, let its tasks start, and return the warnings."""
         old = self.state.service_named(json.loads(text)["Name"])
         warnings = self.submit(
-            c.UpdateService(service=old.id, version=old.version, spec=text)
+            c.UpdateService(service=old.id, version=old.version, spec=text, skip_canary=stack_rollback)
             if old
             else c.CreateService(id=f"service-{self.state.version}", spec=text)
         )

@@ -272,14 +272,37 @@ def test_changes_that_ask_for_an_empty_volume_say_so(cluster):
     cluster.deploy(stateful())
     [warning] = cluster.deploy(stateful(mounts=[mount("next")]))
     assert warning.startswith("volume next takes the place of data")
-    [warning] = cluster.deploy(stateful(replicas=2, mounts=[mount("next")]))
+    [warning] = cluster.deploy(stateful(replicas=2, mounts=[mount("next")], affinity="required"))
     assert warning.startswith("volume next is not replicated")
+
+
+@pytest.mark.parametrize("stopped_first", [False, True])
+@pytest.mark.parametrize(
+    "change",
+    [{"Mode": {"Replicated": {"Replicas": 2}}}, {"Labels": {"io.swarmpy.autoscale": "max=2,cpu=50"}}],
+)
+def test_a_database_gets_no_second_replica(cluster, change, stopped_first):
+    cluster.deploy(stateful())
+    cluster.deploy(stateful(replicas=0 if stopped_first else 1))
+    with pytest.raises(
+        FailedPrecondition, match=r"volume data is not replicated.*--volume-affinity preferred"
+    ):
+        cluster.deploy(json.dumps(json.loads(stateful()) | change))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"mounts": [PER_SLOT]}, {"mounts": [mount("")]}, {"mounts": [READ_ONLY]}, {"affinity": "preferred"}],
+)
+def test_scaling_is_free_without_a_shared_single_writer_volume(cluster, options):
+    cluster.deploy(stateful(**options))
+    assert cluster.deploy(stateful(replicas=2, **options)) == ()
 
 
 def test_scaling_down_keeps_the_first_slot(cluster):
     home = cluster.start_crowded(stateful())
     for replicas in (3, 2, 1):
-        cluster.deploy(stateful(replicas=replicas))
+        cluster.deploy(stateful(replicas=replicas), stack_rollback=True)
         cluster.deploy(spec("load", replicas, template=on(home)))
     assert cluster.where() == [home]
 
@@ -321,7 +344,7 @@ def test_scaling_up_neither_ends_a_wait_nor_puts_a_second_writer_on_the_volume(c
     cluster.deploy(stateful())
     [home] = cluster.where()
     cluster.set_node(home, state=NodeState.DOWN)
-    cluster.deploy(stateful(replicas=5))
+    cluster.deploy(stateful(replicas=5), stack_rollback=True)
     assert (len(cluster.where()), "which is down" in reason(cluster)) == (4, True)
     cluster.set_node(home, state=NodeState.READY)
     cluster.deploy(stateful(replicas=9))
@@ -332,7 +355,7 @@ def test_scaling_up_neither_ends_a_wait_nor_puts_a_second_writer_on_the_volume(c
 
 def test_replicas_share_a_former_single_writer_volume_only_on_request(cluster):
     cluster.deploy(stateful(template=on("w1")))
-    cluster.deploy(stateful(replicas=2, template=on("w1")))
+    cluster.deploy(stateful(replicas=2, template=on("w1")), stack_rollback=True)
     assert "which belongs to db.1: scale back" in cluster.slots()[1].status.err
     cluster.deploy(stateful(replicas=2, template=on("w1"), affinity="preferred"))
     assert cluster.where() == ["w1", "w1"]
