@@ -28,7 +28,7 @@ def wait_version(cluster, name, version):
     )
 
 
-def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_path):
+def test_a_cluster_of_0_1_is_upgraded_under_load_and_new_features_wait_for_it(lab, tmp_path):
     old = release.check_out(lab.folder / "release", "0.1.0")
     cluster = release.form(lab, old)
     names = cluster.managers + cluster.workers
@@ -43,22 +43,24 @@ def test_new_features_wait_for_the_upgrade_and_no_container_restarts(lab, tmp_pa
         labs.start(lab, lab.node(name), "daemon", wrapper=under)
         wait_version(cluster, name, version)
 
-    for name, still_old in (("m1", "m2, m3"), ("m2", "m3")):
-        replace(name)
-        for words in (["secret", "create", "s", str(tmp_path / "data")],
-                      ["service", "create", "-d", "--mode", "global-job", "registry:5000/busybox"]):  # fmt: skip
-            assert f"upgrade or demote {still_old}\n" in cluster.swarmpy(*words, check=False).stderr
-        refused = cluster.swarmpy("swarm", "ca", "--rotate", check=False)
-        assert f"upgrade or remove {still_old}, w1\n" in refused.stderr
-    replace("m3")
-    assert "upgrade or remove w1\n" in cluster.docker("swarm", "ca", "--rotate", check=False).stderr
-    cluster.swarmpy("secret", "create", "s", str(tmp_path / "data"))
-    cluster.create("user", "--mode", "global", "--secret", "s")
-    assert {row["Node"] for row in cluster.wait_running("user", 3)} == set(cluster.managers)
-    assert "upgrade swarmpy on node w1" in cluster.swarmpy("explain", "user").stdout
-    assert "upgrade the node first" in cluster.swarmpy("node", "promote", "w1", check=False).stderr
-    replace("w1")
-    cluster.wait_running("user", 4)
+    with traffic(cluster, *(f"{lab.node(name).address}:8080" for name in names), rate=20) as load:
+        for name, still_old in (("m1", "m2, m3"), ("m2", "m3")):
+            replace(name)
+            for words in (["secret", "create", "s", str(tmp_path / "data")],
+                          ["service", "create", "-d", "--mode", "global-job", "registry:5000/busybox"]):  # fmt: skip
+                assert f"upgrade or demote {still_old}\n" in cluster.swarmpy(*words, check=False).stderr
+            refused = cluster.swarmpy("swarm", "ca", "--rotate", check=False)
+            assert f"upgrade or remove {still_old}, w1\n" in refused.stderr
+        replace("m3")
+        assert "upgrade or remove w1\n" in cluster.docker("swarm", "ca", "--rotate", check=False).stderr
+        cluster.swarmpy("secret", "create", "s", str(tmp_path / "data"))
+        cluster.create("user", "--mode", "global", "--secret", "s")
+        assert {row["Node"] for row in cluster.wait_running("user", 3)} == set(cluster.managers)
+        assert "upgrade swarmpy on node w1" in cluster.swarmpy("explain", "user").stdout
+        assert "upgrade the node first" in cluster.swarmpy("node", "promote", "w1", check=False).stderr
+        replace("w1")
+        cluster.wait_running("user", 4)
+    load.assert_no_failures(min_requests=50)
 
     follower = next(name for name in ("m2", "m3") if name != cluster.leader())
     replace(follower, old, "0.1.0")
