@@ -13,6 +13,7 @@ import pytest
 
 from swarmpy import __version__
 from swarmpy.cli.commands.node import add
+from swarmpy.node.node import JOIN_TIMED_OUT
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import NODE_W, FakeDaemon
 
@@ -25,6 +26,8 @@ class Machine:
     def __init__(self, daemon: FakeDaemon, marker: Path) -> None:
         self._nodes, self._marker = daemon.cluster.nodes, str(marker)
         self.joined_as, self.interrupt = "", False
+        self.after_timeout: list[dict[str, str]] = []
+        """If not empty, the join times out, and these are the states that the daemon then reports first."""
 
     @property
     def spec(self) -> Any:
@@ -39,7 +42,11 @@ class Machine:
             self.spec.update(Availability=self.joined_as, Labels={})
             if self.interrupt:
                 raise add.CommandError("the connection was lost")
+            if self.after_timeout:
+                return SimpleNamespace(status=1, output=JOIN_TIMED_OUT)
         swarm = {"LocalNodeState": "active" if self.joined_as else "inactive", "NodeID": NODE_W}
+        if self.joined_as and self.after_timeout:
+            swarm = self.after_timeout.pop(0)
         info = {"ServerVersion": "20.10", "Swarm": swarm | {"SwarmpyVersion": __version__}}
         return SimpleNamespace(status=int(words[0] == "test"), output=json.dumps(info))
 
@@ -64,6 +71,17 @@ def test_node_is_labelled_and_activated_in_one_update(
     assert machine.joined_as == joined_as
     [update] = daemon.sent("POST", f"/nodes/{NODE_W}/update")
     assert (update["body"]["Labels"], update["body"]["Availability"]) == ({"zone": "a"}, final)
+
+
+def test_a_slow_join_is_awaited(swarmpy: Run, machine: Machine) -> None:
+    machine.after_timeout = [{"LocalNodeState": "pending"}] * 2
+    assert (swarmpy(*ADD).code, machine.spec["Availability"]) == (0, "active")
+
+
+def test_a_slow_join_that_fails_gives_its_cause(swarmpy: Run, machine: Machine) -> None:
+    machine.after_timeout = [{"LocalNodeState": "pending"}, {"LocalNodeState": "error", "Error": "no quorum"}]
+    done = swarmpy(*ADD)
+    assert (done.code, "joining failed: no quorum" in done.err) == (1, True)
 
 
 def test_second_run_finishes_an_interrupted_one(swarmpy: Run, machine: Machine) -> None:

@@ -29,6 +29,8 @@ PAUSE_MARKER = "/run/swarmpy-node-add.paused"
 """Exists on a machine from its paused join until it has its labels, so that a second run may activate it."""
 _ADDRESS_FLAGS = ("advertise-addr", "data-path-addr", "listen-addr")
 _SWARMPY = ("swarmpy", "-H", DEFAULT_HOST)
+_JOIN_CONTINUES = "will continue in the background"
+"""In the error of a join that takes over 20 s, as on a slow machine."""
 _STEP_PREFIX = "==> "
 """Begins the lines in which install.sh announces a step."""
 
@@ -206,13 +208,26 @@ def _join(
     if availability := "pause" if paused else parsed.get_str("availability"):
         flags.append(f"--availability={availability}")
     token = client.get("/swarm")["JoinTokens"][role.capitalize()]
-    _run_step(
-        shell, "joining", [*_SWARMPY, "join", "--token-file=-", *flags, manager_address], progress, token
-    )
-    node_id = _daemon_info(shell).get("Swarm", {}).get("NodeID")
-    if not node_id:
-        raise CommandError("it joined, but its daemon no longer answers; see `journalctl -u swarmpy` there")
-    return str(node_id)
+    join = [*_SWARMPY, "join", "--token-file=-", *flags, manager_address]
+    try:
+        _run_step(shell, "joining", join, progress, token)
+    except CommandError as error:
+        if _JOIN_CONTINUES not in str(error):
+            raise
+    return _await_node_id(shell)
+
+
+def _await_node_id(shell: RemoteShell) -> str:
+    """Return the machine's node ID once its join has ended. Raises CommandError."""
+    deadline = time.monotonic() + READY_TIMEOUT
+    while swarm := _daemon_info(shell).get("Swarm"):
+        if swarm.get("NodeID"):
+            return str(swarm["NodeID"])
+        if swarm.get("LocalNodeState") != "pending" or time.monotonic() > deadline:
+            cause = swarm.get("Error") or "it timed out"
+            raise CommandError(f"joining failed: {cause}. See `swarmpy info` there.")
+        time.sleep(POLL_INTERVAL)
+    raise CommandError("its daemon no longer answers; see `journalctl -u swarmpy` there")
 
 
 def _run_step(
