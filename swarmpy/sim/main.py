@@ -75,6 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             outcome = run_seed(
                 options.world, seed, managers=options.managers, workers=options.workers,
                 duration=options.duration, faults=faults, sink=_printer(enabled=options.transcript),
+                features=ALL_BUGS[options.bug].features if options.bug else None,
             )  # fmt: skip
         _report(outcome, options)
         failures += outcome.violation is not None
@@ -118,8 +119,9 @@ def _printer(*, enabled: bool) -> Callable[[str], None] | None:
 def _report(outcome: Outcome, options: argparse.Namespace) -> None:
     write = print
     faults = " ".join(f"{name}×{count}" for name, count in sorted(outcome.faults.items())) or "none"
+    features = "".join(f"{name} {count}, " for name, count in outcome.features.items())
     state = "BROKEN" if outcome.violation else "ok"
-    write(f"seed {outcome.seed}: {state}  hash {outcome.hash}  {outcome.time:.1f} s virtual, "
+    write(f"seed {outcome.seed}: {state}  hash {outcome.hash}  {features}{outcome.time:.1f} s virtual, "
         f"{outcome.steps} steps, {outcome.acked} acknowledged, faults: {faults}")  # fmt: skip
     if outcome.violation is None:
         return

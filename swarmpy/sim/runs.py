@@ -50,9 +50,9 @@ def quiet_logs() -> Generator[TracebackRecorder, None, None]:
 def run_seed(
     scenario: str, seed: int, *, managers: int | None = None, workers: int | None = None,
     duration: float | None = None, faults: Sequence[str] | None = None,
-    sink: Callable[[str], None] | None = None,
+    features: Sequence[str] | None = None, sink: Callable[[str], None] | None = None,
 ) -> Outcome:  # fmt: skip
-    """Run one seed of `scenario`."""
+    """Run one seed of `scenario`. Only the cluster scenario has `features`."""
     members = managers or (3, 3, 5, 3, 1, 5, 3)[seed % 7]
     with quiet_logs() as tracebacks:
         if scenario == "cluster":
@@ -60,7 +60,8 @@ def run_seed(
 
             worker_count = (2, 1, 0, 3, 2)[seed % 5] if workers is None else workers
             outcome = ClusterScenario(seed, managers=min(members, managers or 3), workers=worker_count,
-                              duration=duration or 9.0, faults=faults, sink=sink).run()  # fmt: skip
+                              duration=duration or 9.0, faults=faults, features=features,
+                              sink=sink).run()  # fmt: skip
         elif scenario == "volumes":
             from swarmpy.sim.scenarios.volumes import VolumeScenario
 
@@ -91,9 +92,9 @@ def run_seed(
 def first_violation(
     scenario: str, seeds: Iterable[int], *, faults: Sequence[str] | None = None
 ) -> Outcome | None:
-    """Return the outcome of the first seed that violates an invariant, or None."""
+    """Return the outcome of the first seed that violates an invariant without any feature, or None."""
     for seed in seeds:
-        outcome = run_seed(scenario, seed, faults=faults)
+        outcome = run_seed(scenario, seed, faults=faults, features=())
         if outcome.violation is not None:
             return outcome
     return None

@@ -34,11 +34,11 @@ def test_planted_bugs_are_caught(bug: Bug) -> None:
     assert not re.search("AttributeError|NameError|TypeError", output), (
         f"the mutant is out of date:\n{output}"
     )
-    if bug.faults is not None:  # the suite runs the same seeds, but with different faults
-        without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults)
+    if bug.faults is not None or bug.scenario == "cluster":  # the suite has other faults or features
+        without = run_seed(bug.scenario, int(caught[1]), faults=bug.faults, features=bug.features)
         assert without.violation is None, f"seed {caught[1]} is broken without it, too: {without.violation}"
 
 
 def test_bug_count() -> None:
-    assert len(BUGS) >= 58
+    assert len(BUGS) >= 63
     assert BUGS.keys() >= set(SAMPLE)

@@ -296,7 +296,10 @@ class ConnectivityChecker(Checker):
         if self.sim.net.is_blocked(machine.host, remote.host):
             return True  # an underlay partition is not a violation
         route = machine.kernel.stack.route(name, address)
-        if route is None or route[1] != remote.host:
+        tunnel = remote.tunnel.table.config if remote.tunnel.table else None
+        if route is None or route[1] != (
+            tunnel.address if tunnel and tunnel.settings.active else remote.host
+        ):
             return False
         mac, _, vni, port = route
         return remote.kernel.stack.receiving_endpoint(vni, port, mac) in endpoints

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from swarmpy.api.resources.events import RETRY_INTERVAL, EventHub
 from swarmpy.manager.store import Store
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.plan.canary.notes import is_only_progress
 from swarmpy.sim.checkers.base import Checker, CheckFailure
 from swarmpy.sim.fakes.cluster_view import ClusterView
 from swarmpy.sim.fakes.environment import SimMachine
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 EventKey = tuple[str, str, str, int]
 """An event's object kind, action, object ID and time in nanoseconds."""
+UNCHECKED_ACTIONS = ("canary", "left-behind")
+"""Events that stand for no creation, update or removal of an object."""
 
 
 class Subscriber:
@@ -118,6 +121,8 @@ class EventChecker(Checker):
                 "events-heard", f"event stream on {machine.name} ended without a slow consumer"
             )
             return
+        if event["Action"] in UNCHECKED_ACTIONS:
+            return
         self.event_count += 1
         event_key = event["Type"], event["Action"], event["Actor"]["ID"], event["timeNano"]
         reason = self.subscribers[machine.name].receive(event_key)
@@ -137,8 +142,8 @@ class EventChecker(Checker):
 
 
 def expected_events(old: ClusterState, new: ClusterState) -> Iterator[EventKey]:
-    """The events that a step must produce. A network has no updates, and its removal is reported when the
-    user removes it, not when its last task has stopped."""
+    """The events that a step must produce. A canary's progress is no update. A network has no updates, and
+    its removal is reported when the user removes it, not when its last task has stopped."""
     for kind in ("node", "service", "network", "secret", "config"):
         if getattr(old, f"{kind}s") is getattr(new, f"{kind}s"):
             continue
@@ -147,7 +152,11 @@ def expected_events(old: ClusterState, new: ClusterState) -> Iterator[EventKey]:
             previous = before.get(key)
             if previous is None:
                 yield kind, "create", key, item.created_at
-            elif previous.version != item.version and kind != "network":
+            elif (
+                previous.version != item.version
+                and kind != "network"
+                and not is_only_progress(previous, item)
+            ):
                 yield kind, "update", key, item.updated_at
         for key in before.keys() - after.keys():
             yield kind, "remove", key, new.at

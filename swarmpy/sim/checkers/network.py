@@ -340,7 +340,7 @@ def _process_name(machine: SimMachine) -> str:
 
 
 def programmed_backends(machine: SimMachine) -> frozenset[str]:
-    """Return the backends of all load balancers in use on `machine`.
+    """Return the backends of all load balancers in use on `machine`, including the routes' proxy.
 
     Sandboxes without a running container are skipped: they linger while the Engine retries an unavailable
     network driver.
@@ -356,6 +356,8 @@ def programmed_backends(machine: SimMachine) -> frozenset[str]:
     if rules.mesh is not None:
         for port in rules.mesh.table.ports:
             found.update(port.backends)
+    if (proxy := machine.kernel.proxy.config) is not None:
+        found.update(server.address for backend in proxy.backends for server in backend.servers)
     return frozenset(found)
 
 

@@ -183,11 +183,16 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
         yield "converges", f"service {service.name} has {len(running)} of {wanted} tasks running ({states})"
     old = [
         task.name for task in running
-        if task.spec_version != service.spec_version and not _survived_failed_update(state, service, task)
+        if _is_outdated(service, task) and not _survived_failed_update(state, service, task)
     ]  # fmt: skip
     paused = service.update is not None and service.update.state in ("paused", "rollback_paused")
     if old and not paused:
         yield "converges", f"task {old[0]} still runs an old version of its service"
+
+
+def _is_outdated(service: Service, task: Task) -> bool:
+    """A stack's rollback gives an earlier spec a new version, and keeps the tasks that still have it."""
+    return task.spec_version != service.spec_version and task.view != service.view.task_template
 
 
 def _survived_failed_update(state: ClusterState, service: Service, task: Task) -> bool:

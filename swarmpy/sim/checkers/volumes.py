@@ -7,7 +7,6 @@ running, because no client reaches it before that.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -25,8 +24,6 @@ class VolumeChecker:
         """The content that clients were promised, by volume name."""
         self._serving: set[str] = set()
         """IDs of the tasks that the cluster has seen running."""
-        for machine in sim.machines.values():
-            machine.dockerd.on_start = partial(self._on_start, machine)
 
     def _writers(self) -> Iterator[tuple[SimMachine, Container, str]]:
         for machine in self._sim.machines.values():
@@ -34,7 +31,8 @@ class VolumeChecker:
                 for name in container.written_volumes if container.state == "running" else ():
                     yield machine, container, name
 
-    def _on_start(self, machine: SimMachine, container: Container) -> None:
+    def on_container_start(self, machine: SimMachine, container: Container) -> None:
+        """Check that the container has all rows, and is the only writer."""
         for name in container.written_volumes:
             has, needs = machine.volumes.content.get(name, b""), self.acknowledged.get(name, b"")
             if has != needs:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -35,10 +35,15 @@ from swarmpy.ports import (
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
+from swarmpy.sim.fakes.snapshots import SimLiveVolumes, frozen_containers
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.network import ChannelEnd
+
+if TYPE_CHECKING:
+    from swarmpy.ports.live_volumes import LiveVolumes
+    from swarmpy.ports.restic import Restic
 
 LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
 
@@ -151,7 +156,11 @@ class SimDependencies:
         self.doctor = None
         self.messenger = machine.sim.messenger
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = self.devices = self.bind_sources = self.restic = self.live_volumes = None
+        self.task_access = self.devices = self.bind_sources = None
+        self.restic = cast("Restic", machine.sim.restic)
+        frozen = frozen_containers(machine.program_state)
+        live = SimLiveVolumes(machine.name, machine.volumes, machine.dockerd, machine.sim.restic, frozen)
+        self.live_volumes = cast("LiveVolumes", live)
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
 

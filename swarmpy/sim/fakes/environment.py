@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any
 
 from swarmpy.ports import NetworkPorts, Peer
@@ -17,8 +18,10 @@ from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.kernel import MTU, Kernel
 from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.notifications import SimMessenger
+from swarmpy.sim.fakes.snapshots import SimRestic
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
+from swarmpy.sim.fakes.tunnels import SimTunnel
 from swarmpy.sim.fakes.volumes import VolumeStorage
 from swarmpy.sim.runtime.clock import SimClock, SimEntropy
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop, SimStop
@@ -57,6 +60,7 @@ class SimMachine:
         self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host,
                              sim.report_crash)  # fmt: skip
         self.kernel.on_crash = self._crash_while_programming
+        self.tunnel = SimTunnel(sim.net, lambda: self.host, sim.tunnels)
         Libnetwork(self.dockerd, self.kernel)
         self.secondary_address = ""
         """Address of a second interface, which has the default route but is unreachable from the cluster."""
@@ -117,7 +121,8 @@ class SimMachine:
     def make_network_ports(self) -> NetworkPorts:
         """Create the networking ports for the current process."""
         assert self.process is not None
-        return self.kernel.ports(self.process)
+        ports, tunnel = self.kernel.ports(self.process), self.tunnel
+        return replace(ports, tunnels=lambda: tunnel, has_tunnel=lambda: tunnel.table is not None)
 
     def make_entropy(self) -> SimEntropy:
         """Create a random source for the current process."""
@@ -178,6 +183,7 @@ class SimMachine:
             sim.net.powered_off.add(self.host)
             self.storage.power_cut()
             self.kernel.power_cut()
+            self.tunnel.power_cut()
             self.dockerd.power_cut()
 
     def change_address(self, host: str) -> None:
@@ -217,6 +223,8 @@ class Simulation:
         self.net = SimNet(self.loop, f"{seed} net", self.trace)
         self.acme = SimAcme(SimClock(lambda: self.loop.now).now)
         self.messenger = SimMessenger()
+        self.restic = SimRestic()
+        self.tunnels: list[SimTunnel] = []
         self.fault_rng = self.make_rng("faults")
         self.machines: dict[str, SimMachine] = {}
         self.address_changes = 0

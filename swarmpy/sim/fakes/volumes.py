@@ -111,6 +111,7 @@ class SimVolumes:
         return [
             LocalVolume(
                 name=key,
+                mountpoint=f"/volumes/{key}/_data",
                 on_disk="device" not in self._storage.options.get(key, {}),
                 labels=self._storage.labels.get(key, {}),
                 options=self._storage.options.get(key, {}),

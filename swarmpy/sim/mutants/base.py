@@ -41,17 +41,20 @@ class Bug:
     max_seeds: int = 40
     faults: tuple[str, ...] | None = None
     """The faults that expose it fastest, or None for any."""
+    features: tuple[str, ...] = ()
+    """The features of the cluster scenario's workload that it runs with, whatever the seed."""
 
 
 BUGS: dict[str, Bug] = {}
 
 
 def bug(name: str, description: str, *, scenario: str = "consensus", max_seeds: int = 40,
-        faults: tuple[str, ...] | None = None) -> Callable[[Callable[[], list[Patch]]], None]:  # fmt: skip
+        faults: tuple[str, ...] | None = None,
+        features: tuple[str, ...] = ()) -> Callable[[Callable[[], list[Patch]]], None]:  # fmt: skip
     """Register the decorated function, which returns the bug's patches."""
 
     def register(patches: Callable[[], list[Patch]]) -> None:
-        BUGS[name] = Bug(name, description, scenario, patches, max_seeds, faults)
+        BUGS[name] = Bug(name, description, scenario, patches, max_seeds, faults, features)
 
     return register
 

@@ -20,7 +20,7 @@ from swarmpy.plan.admission import service
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
-from swarmpy.sim.mutants import membership, network, updates, volumes
+from swarmpy.sim.mutants import features, membership, network, updates, volumes
 from swarmpy.sim.mutants.base import BUGS, Patch, bug
 from swarmpy.state.snapshot import ClusterState
 
@@ -120,5 +120,5 @@ def _speaks_for_nodes() -> list[Patch]:
 
 ALL_BUGS = BUGS
 """The bugs of all scenarios."""
-BUG_MODULES = (membership.__name__, network.__name__, updates.__name__, volumes.__name__)
+BUG_MODULES = (features.__name__, membership.__name__, network.__name__, updates.__name__, volumes.__name__)
 """Modules imported to register their bugs."""

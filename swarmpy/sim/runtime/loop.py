@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import heapq
+import logging
 import warnings
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
@@ -303,12 +304,12 @@ class SimLoop(asyncio.BaseEventLoop):
                 self.dispose()
 
     def dispose(self) -> None:
-        """Close the loop and all remaining coroutines, suppressing warnings."""
+        """Close the loop and all remaining coroutines, suppressing warnings and their logs."""
         remaining = {task.number: task for task in (*self._zombies, *asyncio.all_tasks(self))
                 if isinstance(task, SimTask)}  # fmt: skip
         self._zombies = []
         self.set_exception_handler(lambda loop, context: None)
-        with warnings.catch_warnings():
+        with warnings.catch_warnings(), _logging_disabled():
             warnings.simplefilter("ignore")
             for number in sorted(remaining):
                 task = remaining[number]
@@ -320,6 +321,16 @@ class SimLoop(asyncio.BaseEventLoop):
                 self.close()
             # Collect now, while warnings about half-closed coroutines are suppressed.
             gc.collect()
+
+
+@contextmanager
+def _logging_disabled() -> Generator[None, None, None]:
+    before = logging.root.manager.disable
+    logging.disable()
+    try:
+        yield
+    finally:
+        logging.disable(before)
 
 
 def _close_coroutine(coro: Any) -> None:

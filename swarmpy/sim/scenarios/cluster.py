@@ -7,6 +7,7 @@ import hashlib
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -18,6 +19,7 @@ from swarmpy.model import codec
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.node.node import Node
+from swarmpy.plan.releases import execution
 from swarmpy.ports import (
     ControlPlane,
     InitRequest,
@@ -47,10 +49,12 @@ from swarmpy.sim.faults.nemesis import REGISTRY, Nemesis, choose_faults
 from swarmpy.sim.mutants.base import Patch, patched
 from swarmpy.sim.scenarios.outcome import Outcome
 from swarmpy.sim.workloads.clients import Workload
+from swarmpy.sim.workloads.features.registry import FEATURES, choose_features
 from swarmpy.sim.workloads.operator import Operator
 from swarmpy.state.changes import Batch
 from swarmpy.state.serialization import load as load_state
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import backup_file
 
 FORMATION_TIMEOUT = 60.0
 """Virtual seconds within which the cluster must form."""
@@ -60,14 +64,21 @@ SHORT_LOG_RATE = 0.25
 """Fraction of runs with a log so short that a manager needs a snapshot after 1 to 2 s offline."""
 CONVERGENCE_TIMEOUT = 90.0
 """Virtual seconds after the last fault within which the cluster must converge."""
+FEATURE_SHORTCUTS: list[Patch] = [
+    (execution, "MAX_STEPS", 1),  # a release of two services then takes two Raft log entries
+    (backup_file, "write", lambda *_: b""),  # scrypt would take longer than the rest of the run
+]
 
 
 class ClusterScenario:
-    """One simulated cluster. m1 initializes it and the other machines join."""
+    """One simulated cluster. m1 initializes it and the other machines join.
+
+    `faults` and `features` are names. With None, the seed chooses them.
+    """
 
     def __init__(
         self, seed: int | str, *, managers: int = 3, workers: int = 2, clients: int = 2,
-        duration: float = 15.0, faults: Sequence[str] | None = None, networks: bool = True,
+        duration: float = 15.0, faults: Sequence[str] | None = None, features: Sequence[str] | None = (),
         sink: Callable[[str], None] | None = None,
     ) -> None:  # fmt: skip
         self.sim = sim = Simulation(seed, sink=sink)
@@ -107,7 +118,12 @@ class ClusterScenario:
             self.add_machine(f"m{number}", f"192.168.0.{number}", "manager")
         for number in range(1, workers + 1):
             self.add_machine(f"w{number}", f"192.168.1.{number}", "worker")
-        self.workload = Workload(self, clients, networks=networks)
+        chosen = choose_features(sim.make_rng("features")) if features is None else features
+        self.features = {name: FEATURES[name](self.operator) for name in chosen}
+        self.checkers += self.features.values()
+        # The features take the place of one client, so that a run with them is not much slower.
+        self.workload = Workload(self, clients - bool(chosen), networks=True)
+        self.workload.extensions += [feature.extend_spec for feature in self.features.values()]
         names = list(faults) if faults is not None else choose_faults(rng, sorted(REGISTRY))
         self.nemesis = Nemesis(sim, names, interval=(0.3, 2.5), operator=self.operator)
         sim.loop.after_callback = self.raft_checker.check_process
@@ -162,19 +178,21 @@ class ClusterScenario:
     async def _init_or_join(self, machine: SimMachine, node: Node) -> None:
         if machine.name == "m1" and not self.formed:
             spec = json.dumps({"Orchestration": {"TaskHistoryRetentionLimit": self.history_limit}})
-            await node.init(
-                InitRequest(listen_address=machine.address, advertise_address=machine.address, spec=spec)
+            request = InitRequest(
+                listen_address=machine.address, advertise_address=machine.address, spec=spec
             )
+            tunnels = self.features.get("tunnels")
+            await node.init(replace(request, underlay=tunnels.underlay) if tunnels else request)
             return
         while node.view().state != "active":
-            request = JoinRequest(
+            joining = JoinRequest(
                 (self.operator.join_address(machine),),
                 self.tokens[machine.role],
                 listen_address=machine.address,
                 advertise_address=machine.address,
             )
             try:
-                await node.join(request)
+                await node.join(joining)
             except ClusterError as error:
                 self.sim.trace.emit(machine.name, f"join failed, retrying: {error}")
                 if node.view().state == "error":  # admitted, but removed before the join completed
@@ -279,6 +297,8 @@ class ClusterScenario:
         for rule, message in self.slot_checker.check_container_start(container, machine.name, running):
             self.sim.report_violation(rule, message)
         self.network_checker.on_container_start(machine, container)
+        for feature in self.features.values():
+            feature.on_container_start(machine, container)
 
     def latest_state(self) -> ClusterState:
         """Return the cluster state after the latest entry that any manager has applied."""
@@ -309,12 +329,15 @@ class ClusterScenario:
         await self.form()
         until = sim.loop.now + self.duration
         clients = [asyncio.create_task(client) for client in self.workload.clients(until)]
+        clients += [asyncio.create_task(feature.run(until)) for feature in self.features.values()]
         await self.nemesis.run(self.duration)
-        await asyncio.wait(clients)
+        await asyncio.gather(*clients)
         sim.heal()
         sim.trace.emit("operator", "all faults healed")
         repair_task = asyncio.create_task(self.operator.repair_forever())
         await self.wait_converged()
+        for feature in self.features.values():
+            await feature.finish()
         repair_task.cancel()
         await self.operator.wait_idle()
         self.run_final_checks()
@@ -379,8 +402,9 @@ class ClusterScenario:
         yield from failures
         lacking_resources, failures = check_resource_waits(state)
         yield from failures
+        blocked = {key for feature in self.features.values() for key in feature.blocked_services(state)}
         for checker in self.checkers:
-            yield from checker.check_converged(state, lacking_addresses | lacking_resources)
+            yield from checker.check_converged(state, lacking_addresses | lacking_resources | blocked)
 
     def run_final_checks(self) -> None:
         """Check that the history is linearizable, no container started twice and no handler failed."""
@@ -413,11 +437,13 @@ class ClusterScenario:
     def run(self) -> Outcome:
         """Run the scenario and return its outcome."""
         sim = self.sim
+        patches = [*self._planner_yield_patches(), *(FEATURE_SHORTCUTS if self.features else ())]
         try:
-            with deterministic_pki(str(sim.seed)), patched(self._planner_yield_patches()):
+            with deterministic_pki(str(sim.seed)), patched(patches):
                 sim.loop.run(self.main())
         except Violation as violation:
             sim.violation = sim.violation or violation
         return Outcome(sim.seed, sim.violation, sim.trace.hash, sim.loop.steps, sim.loop.now,
                        list(sim.trace.lines), self.nemesis.injected,
-                       sum(1 for op in self.workload.history if op.ok), sim.trace.count)  # fmt: skip
+                       sum(1 for op in self.workload.history if op.ok), sim.trace.count,
+                       {name: feature.completed for name, feature in self.features.items()})  # fmt: skip

@@ -20,3 +20,5 @@ class Outcome:
     faults: dict[str, int] = field(default_factory=dict)
     acked: int = 0
     events: int = 0
+    features: dict[str, int] = field(default_factory=dict)
+    """The number of operations that succeeded, by feature of the workload."""

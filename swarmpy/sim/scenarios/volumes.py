@@ -45,6 +45,8 @@ class VolumeScenario(OperatedScenario):
         super().__init__(sim, sim.make_rng("databases"), managers, workers)
         self._duration = duration
         self.checker, self._operator = VolumeChecker(sim), DatabaseOperator(self._rng)
+        for machine in sim.machines.values():
+            machine.dockerd.on_start = partial(self.checker.on_container_start, machine)
         names = FAULTS if faults is None else faults
         self._nemesis = Nemesis(sim, names, interval=FAULT_INTERVAL, fault_duration=FAULT_DURATION)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from functools import lru_cache
 from itertools import pairwise
@@ -79,6 +79,8 @@ class Workload:
         self.cluster = cluster
         self.count = count
         self.history: list[Op] = []
+        self.extensions: list[Callable[[dict[str, Any]], None]] = []
+        """Each may add to the spec of a new service."""
         self._service_count = 0
 
     def clients(self, until: float) -> Iterator[Coroutine[Any, Any, None]]:
@@ -115,7 +117,8 @@ class Workload:
     async def _run_operation(self, control: ControlPlane, op: Op, mark: str, rng: random.Random) -> None:
         try:
             state = await control.read_state()
-            services, op.read_index = list(state.services), state.version
+            services = [item for item in state.services if "mark" in item.view.labels]  # not a feature's
+            op.read_index = state.version
             self._record_read(op, state, services)
             command: AnyCommand | None = None
             kinds = ("read", "create", "update", "update", "scale", "remove", "node")
@@ -206,6 +209,8 @@ class Workload:
         spec = self._with_listen_behaviour(json.loads(op.value))
         randomize_update_config(spec, self.cluster.sim.make_rng(f"updates {name}"))
         self._add_reservations(spec)
+        for extend in self.extensions:
+            extend(spec)
         op.value = self._with_networks(spec, state, rng)
         return CreateService(id=op.key, spec=op.value)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.runs import run_seed
 from swarmpy.sim.runtime.loop import Killed
+from swarmpy.sim.workloads.features.registry import FEATURES, choose_features
 from tests.sim.command import assert_clean, batches, simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -24,7 +27,7 @@ def test_seeds_are_clean(seeds: range) -> None:
 @pytest.mark.full
 def test_regression_seeds_are_clean(seed: int) -> None:
     """Seeds that failed in campaigns. Their bugs also have dedicated tests, as seeds shift with the code."""
-    outcome = run_seed("cluster", seed)
+    outcome = run_seed("cluster", seed, features=())
     assert outcome.violation is None, f"{outcome.violation}"
 
 
@@ -37,15 +40,27 @@ def test_replay_is_independent_of_hash_seed(options: tuple[str, ...]) -> None:
 
 
 def test_progress_without_faults() -> None:
-    outcome = run_seed("cluster", 1, faults=[])
+    outcome = run_seed("cluster", 1, faults=[], features=())
     assert outcome.violation is None
     assert outcome.acked > 20
 
 
+@pytest.mark.full
+def test_every_feature_progresses_without_faults() -> None:
+    outcome = run_seed("cluster", 0, faults=[], features=list(FEATURES))
+    assert outcome.violation is None, f"{outcome.violation}"
+    assert all(outcome.features[name] for name in FEATURES), outcome.features
+
+
+def test_the_default_seeds_have_each_feature_alone_and_all_together() -> None:
+    drawn = {tuple(choose_features(random.Random(f"{seed} features"))) for seed in range(100)}
+    assert drawn >= {(), *((name,) for name in FEATURES), tuple(sorted(FEATURES))}
+
+
 def test_lost_observation_is_retried() -> None:
     """Regression (seed 0): a heartbeating node stayed down because recording its return failed once."""
-    assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"]).violation is None
-    assert run_seed("cluster", 0).violation is None
+    assert run_seed("cluster", 0, faults=["bridge", "loss", "resets"], features=()).violation is None
+    assert run_seed("cluster", 0, features=()).violation is None
 
 
 def test_kill_during_request_is_not_a_crash() -> None:

@@ -1,0 +1,163 @@
+"""Simulated `ports.Restic` and `ports.LiveVolumes`, as far as taking snapshots and their retention need."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import count
+from typing import Any
+
+from swarmpy.model.objects import Repository
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.ports.live_volumes import Writer
+from swarmpy.ports.restic import ResticError, Saved
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.volumes import VolumeStorage
+
+LATENCY = 0.1
+"""Seconds for a restic command, and for a pass of a copy."""
+
+
+class SimRestic:
+    """One repository that all machines share."""
+
+    def __init__(self) -> None:
+        self.stored: dict[str, ResticSnapshot] = {}
+        self.files: dict[str, bytes] = {}
+        """The content of each restic snapshot that was ever stored."""
+        self.directories: dict[str, bytes] = {}
+        """The nodes' local copies of volumes, by path."""
+        self._numbers = count()
+
+    async def _store(self, data: bytes, host: str, tags: Sequence[str], time: int = 0) -> Saved:
+        await asyncio.sleep(LATENCY)
+        key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
+        self.stored[key], self.files[key] = (
+            ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags)),
+            data,
+        )
+        return Saved(key, len(data), len(data))
+
+    async def backup(
+        self,
+        _repository: Repository,
+        directory: str,
+        _entry: str,
+        *,
+        host: str,
+        tags: Sequence[str],
+        **_: Any,
+    ) -> Saved:
+        """See `Restic.backup`."""
+        return await self._store(self.directories[directory], host, tags)
+
+    async def backup_stream(
+        self, _repository: Repository, _name: str, chunks: AsyncIterator[bytes], **options: Any
+    ) -> Saved:
+        """See `Restic.backup_stream`."""
+        return await self._store(b"".join([chunk async for chunk in chunks]), **options)
+
+    async def snapshots(self, _repository: Repository, _host: str = "") -> list[ResticSnapshot]:
+        """See `Restic.snapshots`."""
+        await asyncio.sleep(LATENCY)
+        return list(self.stored.values())
+
+    async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes, None]:
+        """See `Restic.dump`."""
+        if snapshot not in self.stored:
+            raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")
+        yield self.files[snapshot]
+
+    async def expired(
+        self, _repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
+    ) -> list[str]:
+        """Apply only the rule `last`."""
+        return [key for key, item in self.stored.items() if tag in item.tags][: -policy["last"]]
+
+    async def forget(self, _repository: Repository, snapshots: Sequence[str]) -> None:
+        """Remove snapshots one by one, so that a crash can fall between two."""
+        for key in snapshots:
+            await asyncio.sleep(LATENCY / 10)
+            self.stored.pop(key, None)
+
+    async def prune(self, _repository: Repository) -> None:
+        """Do nothing."""
+
+
+def frozen_containers(program_state: dict[str, Any]) -> set[str]:
+    """Return the IDs of the containers that a process has frozen. Its death thaws them."""
+    frozen: set[str] = program_state.setdefault("frozen", set())
+    return frozen
+
+
+class SimLiveVolumes:
+    """One process's copies of volumes. No volume counts as unchanged, and a freeze has no time limit."""
+
+    def __init__(
+        self, machine: str, storage: VolumeStorage, dockerd: Dockerd, restic: SimRestic, frozen: set[str]
+    ) -> None:
+        self._machine, self._storage, self._dockerd = machine, storage, dockerd
+        self._copies, self._frozen = restic.directories, frozen
+
+    async def writers(self, names: Collection[str]) -> list[Writer]:
+        """See `LiveVolumes.writers`."""
+        return [
+            Writer(key, item.name, "", frozenset(item.written_volumes), "", key in self._frozen)
+            for key, item in sorted(self._dockerd.containers.items())
+            if item.state == "running" and set(item.written_volumes) & set(names)
+        ]
+
+    async def fingerprint(self, _volume: LocalVolume, _quiet: float) -> str:
+        """Return ""."""
+        return ""
+
+    async def has_copy(self, volume: LocalVolume) -> bool:
+        """See `LiveVolumes.has_copy`."""
+        return self.directory(volume, copy=True) in self._copies
+
+    def directory(self, volume: LocalVolume, *, copy: bool) -> str:
+        """Return the path of the copy."""
+        return f"/{self._machine}/{volume.name}"
+
+    async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
+        """See `LiveVolumes.update_copy`."""
+        self._copies[self.directory(volume, copy=True)] = self._storage.content.get(volume.name, b"")
+        await asyncio.sleep(LATENCY)
+
+    async def remove_copy(self, volume: LocalVolume) -> None:
+        """See `LiveVolumes.remove_copy`."""
+        self._copies.pop(self.directory(volume, copy=True), None)
+
+    @asynccontextmanager
+    async def freeze(
+        self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], _limit: float
+    ) -> AsyncIterator[_Freeze]:
+        """See `LiveVolumes.freeze`."""
+        freeze = _Freeze(self, volumes, {writer.id for writer in writers}, self._frozen)
+        try:
+            yield freeze
+        finally:
+            self._frozen -= freeze.writers
+
+
+@dataclass(frozen=True, slots=True)
+class _Freeze:
+    live: SimLiveVolumes
+    volumes: Sequence[LocalVolume]
+    writers: set[str]
+    frozen: set[str]
+
+    async def begin(self) -> None:
+        self.frozen.update(self.writers)
+
+    async def copy(self) -> None:
+        for volume in self.volumes:
+            await self.live.update_copy(volume)
+
+    async def end(self) -> float:
+        self.frozen.difference_update(self.writers)
+        return LATENCY
