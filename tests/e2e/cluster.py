@@ -171,8 +171,19 @@ class Cluster:
         for name in self.managers + self.workers:
             wait_until(lambda on=name: not self.engine(*args, node=on).stdout, 60, f"no task runs on {name}")
 
-    def remove_networks(self) -> None:
-        """Remove all overlay networks except `ingress`, once their last tasks are gone."""
+    def clean_up(self) -> None:
+        """`reset`, and remove all pushed images and all overlay networks except `ingress`."""
+
+        def has_images() -> bool:
+            return bool(self.swarmpy("image", "ls", "--format", "{{.ID}}").stdout)
+
+        self.reset()
+        if has_images():
+            wait_until(
+                lambda: not self.swarmpy("image", "prune", check=False).returncode and not has_images(),
+                30,
+                "the images are pruned",
+            )
         listed = self.swarmpy("network", "ls", "--filter", "driver=overlay", "--format", "{{.Name}}")
         for name in set(listed.stdout.split()) - {"ingress"}:
             self.remove_network(name)

@@ -45,7 +45,7 @@ def reusable_cluster() -> Iterator[ReusableCluster]:
 
 @pytest.fixture
 def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three managers and two workers, all Ready, with no services and no networks but `ingress`."""
+    """Three managers and two workers, all Ready, with no services, no pushed images and no networks but `ingress`."""
     assert request.node.get_closest_marker("lab"), (
         "mark this test `lab`, or it runs beside the parallel tests"
     )
@@ -56,8 +56,7 @@ def cluster(reusable_cluster: ReusableCluster, request: pytest.FixtureRequest) -
         reusable_cluster.discard()
         return
     try:
-        made.reset()
-        made.remove_networks()
+        made.clean_up()
     except BaseException:
         reusable_cluster.discard()
         raise

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import Cluster
 from tests.e2e.test_images import listed, loaded, read_file
 
 pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.full]
@@ -73,15 +73,6 @@ def write(directory: Path, files: dict[str, str]) -> str:
     return str(directory / "compose.yaml")
 
 
-def prune(cluster: Cluster) -> None:
-    cluster.reset()
-    wait_until(
-        lambda: not cluster.swarmpy("image", "prune", check=False).returncode and not listed(cluster),
-        30,
-        "pruned",
-    )
-
-
 def test_images_equal_those_of_compose(debian13_cluster: Cluster, tmp_path: Path) -> None:
     cluster, file = debian13_cluster, write(tmp_path, PROJECT)
 
@@ -98,7 +89,6 @@ def test_images_equal_those_of_compose(debian13_cluster: Cluster, tmp_path: Path
     for service in ("app", "plain"):
         assert "/out/facts" in content(f"ours-{service}") == content(f"theirs-{service}")
     cluster.swarmpy("stack", "rm", "ours")
-    prune(cluster)
 
 
 def test_one_name_serves_several_platforms(debian13_cluster: Cluster, tmp_path: Path) -> None:
@@ -125,4 +115,3 @@ def test_one_name_serves_several_platforms(debian13_cluster: Cluster, tmp_path: 
 
     assert "no longer has an image for linux/amd64" in cluster.swarmpy("image", "push", "app").stderr
     assert "unsupported platform on 3 nodes" in cluster.docker("service", "create", "-d", "app").stderr
-    prune(cluster)

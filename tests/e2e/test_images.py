@@ -27,19 +27,6 @@ add rule inet slow input meta length > 1000 limit rate over 1 mbytes/second burs
 """
 
 
-@pytest.fixture
-def images(cluster: Cluster) -> Iterator[Cluster]:
-    """The cluster, whose pushed images are pruned afterwards."""
-    yield cluster
-    if not cluster.destructive:
-        cluster.reset()
-        wait_until(
-            lambda: not cluster.swarmpy("image", "prune", check=False).returncode and not listed(cluster),
-            30,
-            "the images are pruned",
-        )
-
-
 def build(cluster: Cluster, directory: Path, version: str, *, megabytes: int = 1) -> str:
     """Build APP on m1 with one large layer that versions share, and return its ID."""
     if not (data := directory / "data").exists():
@@ -89,53 +76,55 @@ def slow_downloads(cluster: Cluster, node: str) -> Iterator[None]:
 
 @pytest.mark.docker_cli
 @pytest.mark.full
-def test_push_update_rollback_and_prune(images: Cluster, tmp_path: Path) -> None:
-    missing = images.swarmpy("image", "push", "absent", check=False)
+def test_push_update_rollback_and_prune(cluster: Cluster, tmp_path: Path) -> None:
+    missing = cluster.swarmpy("image", "push", "absent", check=False)
     assert (missing.returncode, "is not in this node's Engine" in missing.stderr) == (1, True)
-    first = build(images, tmp_path, "1")
-    assert images.swarmpy("image", "push", "team/app").stdout == f"{APP}@{first}\n"
+    first = build(cluster, tmp_path, "1")
+    assert cluster.swarmpy("image", "push", "team/app").stdout == f"{APP}@{first}\n"
     placement = ["--constraint", "node.hostname==w1", "--update-monitor", "1ms", "--rollback-monitor", "1ms"]
-    created = images.docker("service", "create", "-d", "--name", "app", *placement, "team/app", node="m2")
+    created = cluster.docker("service", "create", "-d", "--name", "app", *placement, "team/app", node="m2")
     assert created.stderr == ""
-    images.wait_running("app", 1)
-    assert read_file(images, "app", "w1") == "1"
+    cluster.wait_running("app", 1)
+    assert read_file(cluster, "app", "w1") == "1"
 
-    second = build(images, tmp_path, "2")
-    images.swarmpy("image", "push", APP)
-    images.swarmpy("service", "update", "--image", APP, "app")
-    assert read_file(images, "app", "w1") == "2"
-    assert f"image={second[7:]} layers=4 reused=3" in log(images, "w1")
-    assert "cannot read image layers directly" not in log(images, "m1")
+    second = build(cluster, tmp_path, "2")
+    cluster.swarmpy("image", "push", APP)
+    cluster.swarmpy("service", "update", "--image", APP, "app")
+    assert read_file(cluster, "app", "w1") == "2"
+    assert f"image={second[7:]} layers=4 reused=3" in log(cluster, "w1")
+    assert "cannot read image layers directly" not in log(cluster, "m1")
 
-    third = build(images, tmp_path, "3")
-    images.swarmpy("image", "push", APP)
-    rows = listed(images)
+    third = build(cluster, tmp_path, "3")
+    cluster.swarmpy("image", "push", APP)
+    rows = listed(cluster)
     assert {key: (row["Name"], row["Copies"], row["Nodes"], row["Users"]) for key, row in rows.items()} == {
         first: (f"{APP} (old)", "3", "m1, w1", "app (rollback)"),
         second: (f"{APP} (old)", "3", "m1, w1", "app"),
         third: (APP, "3", "m1", ""),
     }
-    assert f"Would remove {APP} ({third[7:19]})" in images.swarmpy("image", "prune", "--dry-run").stdout
-    assert listed(images).keys() == {first, second, third}
-    images.swarmpy("image", "prune")
-    assert listed(images).keys() == loaded(images, "m1") == {first, second}
-    assert images.engine("images", "-q", "--no-trunc", APP, node="m1").stdout.strip() == third
+    assert f"Would remove {APP} ({third[7:19]})" in cluster.swarmpy("image", "prune", "--dry-run").stdout
+    assert listed(cluster).keys() == {first, second, third}
+    cluster.swarmpy("image", "prune")
+    assert listed(cluster).keys() == loaded(cluster, "m1") == {first, second}
+    assert cluster.engine("images", "-q", "--no-trunc", APP, node="m1").stdout.strip() == third
 
-    for container in images.engine("ps", "-aq", "--filter", "status=exited", node="w1").stdout.split():
-        images.engine("rm", container, node="w1")
+    for container in cluster.engine("ps", "-aq", "--filter", "status=exited", node="w1").stdout.split():
+        cluster.engine("rm", container, node="w1")
     for node in ("m1", "w1"):
-        images.engine("rmi", f"swarmpy.invalid/pushed:{first[7:]}", node=node)
-    images.swarmpy("service", "rollback", "app")
-    assert read_file(images, "app", "w1") == "1"
+        cluster.engine("rmi", f"swarmpy.invalid/pushed:{first[7:]}", node=node)
+    cluster.swarmpy("service", "rollback", "app")
+    assert read_file(cluster, "app", "w1") == "1"
 
-    images.swarmpy("service", "rm", "app")
+    cluster.swarmpy("service", "rm", "app")
     wait_until(
-        lambda: not images.swarmpy("image", "prune", check=False).returncode and not listed(images),
+        lambda: not cluster.swarmpy("image", "prune", check=False).returncode and not listed(cluster),
         30,
         "pruned",
     )
-    assert loaded(images, "w1") == set()
-    wait_until(lambda: not any(stored(images, node) for node in images.managers), 30, "the stores are empty")
+    assert loaded(cluster, "w1") == set()
+    wait_until(
+        lambda: not any(stored(cluster, node) for node in cluster.managers), 30, "the stores are empty"
+    )
 
 
 @pytest.mark.docker_cli
@@ -225,10 +214,10 @@ FROM absent
 
 
 @pytest.mark.docker_cli
-def test_stack_deploy_builds_and_pushes(images: Cluster, tmp_path: Path) -> None:
+def test_stack_deploy_builds_and_pushes(cluster: Cluster, tmp_path: Path) -> None:
     def deploy(*flags: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         args = ["stack", "deploy", "-c", str(tmp_path / "compose.yaml"), *flags, "s"]
-        return images.swarmpy(*args, check=check, seconds=90)
+        return cluster.swarmpy(*args, check=check, seconds=90)
 
     (app := tmp_path / "app").mkdir()
     (tmp_path / "compose.yaml").write_text(STACK)
@@ -236,43 +225,43 @@ def test_stack_deploy_builds_and_pushes(images: Cluster, tmp_path: Path) -> None
         (app / name).write_text(text)
     assert "service Web has not been built: deploy with --build" in deploy(check=False).stderr
     deploy("--build")
-    (container,) = images.container_ids("s_Web", "w2")
+    (container,) = cluster.container_ids("s_Web", "w2")
     script = "echo $GREETING $(cat /src/version) $(ls /src)"
     assert (
-        images.engine("exec", container, "sh", "-c", script, node="w2").stdout
+        cluster.engine("exec", container, "sh", "-c", script, node="w2").stdout
         == "hello 1 Dockerfile version\n"
     )
 
     assert "Stack s is up to date" in deploy("--build", "-d").stdout
     unbuilt = deploy("-d")
     assert (unbuilt.stdout, unbuilt.stderr) == ("Stack s is up to date\n", "")
-    pushed = listed(images).keys()
+    pushed = listed(cluster).keys()
     (app / "version").write_text("2")
     assert "~ service s_Web (restarts 2 tasks)" in deploy("--build", "--plan").stdout
     (app / "Dockerfile").write_text("FROM sleeper AS final\nCOPY absent /\n")
     failed = deploy("--build", "-q", check=False)
     assert (failed.returncode, failed.stderr.splitlines()[-1]) == (1, "Nothing was changed.")
-    assert (listed(images).keys(), images.container_ids("s_Web", "w2")) == (pushed, [container])
+    assert (listed(cluster).keys(), cluster.container_ids("s_Web", "w2")) == (pushed, [container])
 
     (app / "Dockerfile").write_text(DOCKERFILE)
     deploy("--build", "-q")
-    assert read_file(images, "s_Web", "w1", "/src/version") == "2"
+    assert read_file(cluster, "s_Web", "w1", "/src/version") == "2"
 
 
 @pytest.mark.docker_cli
 @pytest.mark.ssh
 @pytest.mark.full
 def test_a_build_over_ssh_runs_on_that_manager(
-    images: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ssh = Ssh(tmp_path / "ssh")
-    ssh.add_host("m2", enter=labs.node_command(images.lab, images.lab.node("m2"), []), setup="")
+    ssh.add_host("m2", enter=labs.node_command(cluster.lab, cluster.lab.node("m2"), []), setup="")
     monkeypatch.setenv("PATH", ssh.path)
     (app := tmp_path / "app").mkdir()
     (app / "data").write_bytes(os.urandom(3 << 20))
     (app / "Dockerfile").write_text("FROM sleeper\nCOPY data /\n")
     (app / "compose.yaml").write_text("services: {a: {build: ., deploy: {update_config: {monitor: 1ms}}}}")
-    images.swarmpy(
+    cluster.swarmpy(
         "-H",
         "ssh://root@m2",
         "stack",
@@ -283,30 +272,30 @@ def test_a_build_over_ssh_runs_on_that_manager(
         "far",
         seconds=90,
     )
-    assert len(images.tasks("far_a")) == 1
-    assert [bool(images.engine("images", "-q", "far-a", node=node).stdout) for node in ("m1", "m2")] == [
+    assert len(cluster.tasks("far_a")) == 1
+    assert [bool(cluster.engine("images", "-q", "far-a", node=node).stdout) for node in ("m1", "m2")] == [
         False,
         True,
     ]
 
 
 @pytest.mark.full
-def test_an_import_keeps_the_image_that_a_rollback_returned_to(images: Cluster, tmp_path: Path) -> None:
+def test_an_import_keeps_the_image_that_a_rollback_returned_to(cluster: Cluster, tmp_path: Path) -> None:
     def running() -> str:
-        spec = json.loads(images.swarmpy("service", "inspect", "app").stdout)[0]["Spec"]
+        spec = json.loads(cluster.swarmpy("service", "inspect", "app").stdout)[0]["Spec"]
         return str(spec["TaskTemplate"]["ContainerSpec"]["Image"])
 
-    first = build(images, tmp_path, "1")
-    images.swarmpy("image", "push", APP)
-    images.swarmpy("service", "create", "--detach", "--name", "app", "--replicas", "0", APP)
+    first = build(cluster, tmp_path, "1")
+    cluster.swarmpy("image", "push", APP)
+    cluster.swarmpy("service", "create", "--detach", "--name", "app", "--replicas", "0", APP)
     tag, out = f"swarmpy.invalid/pushed:{first[7:]}", tmp_path / "out"
-    build(images, tmp_path, "2")
-    images.swarmpy("image", "push", APP)
-    images.swarmpy("service", "update", "--detach", "--image", APP, "app")
-    images.swarmpy("service", "rollback", "--detach", "app")
-    images.swarmpy("import", "--from", images.socket("m1", "SWARMPY_HOST"), str(out))
+    build(cluster, tmp_path, "2")
+    cluster.swarmpy("image", "push", APP)
+    cluster.swarmpy("service", "update", "--detach", "--image", APP, "app")
+    cluster.swarmpy("service", "rollback", "--detach", "app")
+    cluster.swarmpy("import", "--from", cluster.socket("m1", "SWARMPY_HOST"), str(out))
     assert f"docker save -o image.tar {tag}" in (out / "report.txt").read_text()
-    images.swarmpy("service", "rm", "app")
+    cluster.swarmpy("service", "rm", "app")
     deploy = ("stack", "deploy", "--detach", "-c", f"{out}/stacks/standalone.yaml", "standalone")
-    images.swarmpy(*deploy)
+    cluster.swarmpy(*deploy)
     assert running() == f"{APP}@{first}"

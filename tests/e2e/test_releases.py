@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_builds import prune
 from tests.e2e.test_stacks import BUSYBOX, get, inside_task
 from tests.e2e.traffic import traffic, wait_for_response
 
@@ -79,7 +78,6 @@ def test_atomic_deployment_and_changes_by_other_clients(cluster, tmp_path):
     assert last["Author"].endswith("@m2")
     cluster.swarmpy("stack", "rm", "shop")
     assert "has no releases" in cluster.swarmpy("stack", "history", "shop", check=False).stderr
-    prune(cluster)
 
 
 @pytest.mark.destructive

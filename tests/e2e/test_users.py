@@ -18,10 +18,10 @@ from swarmpy.lab.processes import timeout_scale
 from tests.e2e.cluster import Cluster, CommandResult, wait_until
 from tests.e2e.test_autolock import printed_key
 from tests.e2e.test_builds import write
-from tests.e2e.test_images import images, log
+from tests.e2e.test_images import log
 from tests.e2e.test_restore import pair
 
-__all__ = ["images", "pair"]
+__all__ = ["pair"]
 pytestmark = pytest.mark.lab
 
 SWARMPY = (sys.executable, "-m", "swarmpy")
@@ -90,8 +90,8 @@ def deployer(cluster: Cluster, *flags: str) -> Iterator[str]:
             cluster.swarmpy("swarm", "update", "--api-port", "none")
 
 
-def test_a_token_deploys_its_stack_from_source_and_nothing_else(images: Cluster, tmp_path: Path) -> None:
-    cluster, project = images, {"compose.yaml": SHOP, "Dockerfile": "FROM sleeper\nCOPY version /\n"}
+def test_a_token_deploys_its_stack_from_source_and_nothing_else(cluster: Cluster, tmp_path: Path) -> None:
+    project = {"compose.yaml": SHOP, "Dockerfile": "FROM sleeper\nCOPY version /\n"}
     file = write(tmp_path, {**project, "version": "one\n"})
     with deployer(cluster, "--expires=90d") as token:
         ci = Outsider(cluster, tmp_path, token, "w1", "m2")  # a worker does not listen

@@ -48,5 +48,4 @@ def debian13_cluster(debian13_lab: Cluster) -> Iterator[Cluster]:
     For example, `engine("compose", "up", "-d", node="m1")`. Mark the test `lab` too.
     """
     yield debian13_lab
-    debian13_lab.reset()
-    debian13_lab.remove_networks()
+    debian13_lab.clean_up()
