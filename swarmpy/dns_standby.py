@@ -28,8 +28,8 @@ from swarmpy.ports.network import ResolveFunc
 
 SOCKET = "names.sock"
 """The control socket, in the state directory, which only root can access."""
-_START_TIMEOUT = 30.0
-"""Timeout for starting the process, in seconds."""
+_START_TIMEOUT = 120.0
+"""Timeout for starting the process, in seconds. Killing it on an overloaded node only adds to the load."""
 
 
 def load(state_dir: Path) -> tuple[ResolveFunc, Collection[str]]:

@@ -1,6 +1,10 @@
-"""Duty-cycle throttling for deferrable work whose cost grows with the number of containers."""
+"""Duty-cycle throttling for deferrable work that is costly with many containers or on a slow machine."""
 
 from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 
 class Throttle:
@@ -21,3 +25,22 @@ class Throttle:
     def delay(self, now: float) -> float:
         """Return the seconds until the next run may start, or 0."""
         return max(0.0, self._next_at - now)
+
+    def is_due(self) -> bool:
+        """Return whether the next run may start."""
+        return not self.delay(asyncio.get_running_loop().time())
+
+    @contextmanager
+    def run(self) -> Iterator[None]:
+        """Record the block as a run."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        yield
+        self.record_run(started, clock())
+
+
+def drift_throttle(max_delay: float) -> Throttle:
+    """Return the throttle for a periodic check. The daemon has priority over the Engine and the containers,
+    so on a slow machine such checks would starve them.
+    """
+    return Throttle(idle_factor=30.0, max_delay=max_delay)

@@ -16,6 +16,7 @@ import msgspec
 
 from swarmpy.agent import access_log
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.streams import traffic
@@ -54,6 +55,7 @@ class RouteProxy:
         self._counted: Mapping[str, traffic.Versions] = {}
         self._seq = self._session_number = 0
         self._wake, self._interval = asyncio.Event(), CHECK_INTERVAL
+        self._throttle = drift_throttle(5.0)
 
     def set_certificates(self, certificates: Certificates) -> None:
         """Replace all certificates. Until the first call, the proxy keeps those that it has."""
@@ -88,15 +90,21 @@ class RouteProxy:
             return
         if self.proxy is None and host.in_use():
             self.proxy = host.open()
+        clock, is_check = asyncio.get_running_loop().time, False
         while True:
             self._wake.clear()
             if self.proxy is None and self._table() is not None:
                 self.proxy = host.open()
+            started = clock()
             if self.proxy is not None:
                 await self._reconcile(self.proxy)
+            if is_check:  # a pass with changes takes longer, and is followed by draining
+                self._throttle.record_run(started, clock())
+            delay, is_check = max(self._interval, self._throttle.delay(clock())), True
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._interval if self.proxy else None):
+                async with asyncio.timeout(delay if self.proxy else None):
                     await self._wake.wait()
+                    is_check = False
 
     async def _reconcile(self, proxy: Proxy) -> None:
         seq, session, table = self._seq, self._session_number, self._table()

@@ -21,7 +21,7 @@ from swarmpy.agent.network.firewall import OverlaySecurity, clear_dataplane
 from swarmpy.agent.network.links import LinkCache
 from swarmpy.agent.network.pending_endpoints import JOIN_TIMEOUT, PendingEndpoints, starting_endpoints
 from swarmpy.agent.network.rules import RuleManager
-from swarmpy.agent.poll_interval import Throttle
+from swarmpy.agent.poll_interval import Throttle, drift_throttle
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery, ObservedLink
 from swarmpy.model.network.tables import NetworkTable, apply_delta
@@ -94,6 +94,7 @@ class NetworkReconciler:
         self._pending, self._preprogram_tasks = PendingEndpoints(), set[asyncio.Task[None]]()
         self._ready_sandboxes = frozenset[str]()
         self._throttle, self._defer_additions = Throttle(idle_factor=3.0, max_delay=5.0), False
+        self._link_checks, self._rule_checks = drift_throttle(30.0), drift_throttle(5.0)
         self._converged_state: p.NetworkState | None = None
         """The last state that needed no actions. An equal state skips planning."""
         self._wake = asyncio.Event()
@@ -233,8 +234,12 @@ class NetworkReconciler:
             self._wake.clear()
             seq, session = self._seq, self._session_number
             waiters, self._waiters = self._waiters, []
-            if waiters or self.links.cached is None or ticks >= LINK_POLL_TICKS:
+            if waiters or self.links.cached is None:
                 await self._poll_links()
+                ticks = 0
+            elif ticks >= LINK_POLL_TICKS and self._link_checks.is_due():
+                with self._link_checks.run():
+                    await self._poll_links()
                 ticks = 0
             if waiters:
                 await self._verify(full=True)
@@ -258,8 +263,9 @@ class NetworkReconciler:
                 verify_at = clock() + VERIFY_INTERVAL
                 ticks += 1
                 await self._security.verify_firewall()
-                if ticks % RULES_VERIFY_TICKS == 0:
-                    await self._verify(full=False)
+                if ticks % RULES_VERIFY_TICKS == 0 and self._rule_checks.is_due():
+                    with self._rule_checks.run():
+                        await self._verify(full=False)
 
     async def reconcile_now(self) -> None:
         """Verify and repair everything now. Returns after the pass, even if some actions failed."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
+from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.model.network.tunnels import (
     ObservedTunnel,
     PeerReport,
@@ -62,6 +63,7 @@ class TunnelReconciler:
         """By node ID, the MTU ceiling of each peer that was probed in the last round."""
         self._observed, self._problem, self._heard = ObservedTunnel(), "", set[str]()
         self._backoff, self._wake = Backoff(logger), asyncio.Event()
+        self._checks = drift_throttle(30.0)
         self._is_removed, self._apply_at = False, inf
 
     async def restore(self) -> None:
@@ -101,7 +103,7 @@ class TunnelReconciler:
                 if (config := self.config) is None:
                     await self.remove()
                 elif is_round:
-                    await self._probe(config, verify=rounds % VERIFY_ROUNDS == 0)
+                    await self._probe(config, verify=rounds % VERIFY_ROUNDS == 0 and self._checks.is_due())
                 else:
                     await self._reconcile(config)
                 self._publish()
@@ -193,7 +195,8 @@ class TunnelReconciler:
                 if updated.direct.up != path.direct.up:
                     logger.info("direct tunnel path changed: peer=%s up=%s", peer.node_id, updated.direct.up)
         if verify or self._problem or self._apply_at <= _now():
-            await self._reconcile(config)
+            with self._checks.run():
+                await self._reconcile(config)
         self._ceilings, echoes = {}, []
         for peer, path in self._known(config):
             ceiling = self._ceilings[peer.node_id] = p.mtu_ceiling(self._port.link_mtu(path.endpoint))

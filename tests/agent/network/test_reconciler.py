@@ -472,3 +472,26 @@ def test_query_between_tables_and_tasks_does_not_hide_custom_dns():
         assert asked("10.0.1.2").upstream == ("10.9.9.9",)
 
     run_scenario(scenario)
+
+
+def test_drift_checks_leave_most_of_a_slow_machine_to_the_engine() -> None:
+    async def scenario(scene: ReconcilerRig) -> None:
+        spent = 0.0
+
+        def slowed(check, seconds):
+            async def run(*args):
+                nonlocal spent
+                spent += seconds
+                await asyncio.sleep(seconds)
+                return await check(*args)
+
+            return run
+
+        scene.worker.update_tables(table_update(1, "t1", "t2"))
+        await scene.worker.reconcile_now()
+        scene.worker.links.refresh = slowed(scene.worker.links.refresh, 1.0)
+        scene.worker._rules.verify = slowed(scene.worker._rules.verify, 0.2)
+        await asyncio.sleep(300)
+        assert 10 < spent < 30
+
+    run_scenario(scenario)
