@@ -144,6 +144,8 @@ install_packages() {
     apt-get update -q </dev/null || say "Going on with the lists that are there"
     # shellcheck disable=SC2086 # one word for each package
     apt_install $wanted
+    # The package starts a proxy of its own. The daemon runs its own, and only once there is a route.
+    if grep -qx haproxy <<<"$wanted"; then systemctl disable --quiet --now haproxy.service; fi
     has docker || apt_install docker-cli # a package of its own since Debian 13
     python=${python:-/usr/bin/python3}
 }
