@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -53,6 +54,24 @@ def _unpack(name: str, directory: Path) -> None:
         root.rename(directory)
 
 
+def search_path(directory: Path) -> str:
+    """Return PATH with an unpacked Engine and its docker CLI first."""
+    return f"{directory}/usr/sbin:{directory}/usr/bin:{os.environ['PATH']}"
+
+
+def version_of(directory: Path) -> str:
+    """Return a text such as "Docker Engine 28.5.2"."""
+    shown = subprocess.check_output([directory / "usr/sbin/dockerd", "--version"], text=True)
+    return f"Docker Engine {re.findall(r'[0-9.]+', shown)[0]}"
+
+
+def use_newest() -> str:
+    """Make this process and its labs use the newest Engine, and return its version. Raises DownloadError."""
+    directory = unpacked(SUITES[-1])
+    os.environ["PATH"] = search_path(directory)
+    return version_of(directory)
+
+
 def main(arguments: list[str]) -> int:
     results = []
     fetch_only = arguments == ["--fetch"]
@@ -65,13 +84,8 @@ def main(arguments: list[str]) -> int:
         if fetch_only:
             return 0
         # With CI set, a skipped test fails the run, since it would prove nothing about this Engine.
-        environment = os.environ | {
-            "PATH": f"{directory}/usr/sbin:{directory}/usr/bin:{os.environ['PATH']}",
-            "CI": "true",
-        }
-        version = subprocess.check_output([directory / "usr/sbin/dockerd", "--version"], text=True).partition(
-            ","
-        )[0]
+        environment = os.environ | {"PATH": search_path(directory), "CI": "true"}
+        version = version_of(directory)
         print(f"\n{version}", flush=True)
         started = time.monotonic()
         pytest = [sys.executable, "-m", "pytest", "-m", "lab and not full", "--ignore=tests/lab", *arguments]

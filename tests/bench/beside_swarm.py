@@ -29,6 +29,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import BALANCERS, Lab, Node
 from swarmpy.lab.processes import wait_until
+from tests import engines
 from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
     WAIT_TIMEOUT,
@@ -385,10 +386,13 @@ def main() -> int:
     parser.add_argument("--only", action="append", choices=sorted(CASES), default=[])
     parser.add_argument("--managers", type=int, default=3)
     parser.add_argument("--balancer", choices=BALANCERS, default="auto")
+    parser.add_argument("--installed-engine", action="store_true", help="Instead of the newest available one")
     add_write_option(parser)
     options = parser.parse_args()
     notes, name = Samples(), f"beside-{os.getpid()}"
     with Report("tests.bench.beside_swarm", write=options.write) as report:
+        if not options.installed_engine:
+            report.add(f"On {engines.use_newest()}.")
         with temporary_lab(
             name, managers=options.managers, with_cluster=False, balancer=options.balancer
         ) as lab:

@@ -30,6 +30,7 @@ from swarmpy.lab import engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
 from swarmpy.lab.processes import wait_until
+from tests import engines
 from tests.bench.contenders import (
     WAIT_TIMEOUT,
     ApiCallError,
@@ -316,6 +317,7 @@ def main() -> None:
     options = parser.parse_args()
     notes = Samples()
     with Report("tests.bench.calls", write=options.write) as report:
+        report.add(f"On {engines.use_newest()}.")
         failed = measure(notes, options)
         if failed:
             print(*by_call(notes.figures), *(f"FAILED: {item}" for item in failed), sep="\n", flush=True)

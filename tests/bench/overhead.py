@@ -24,6 +24,7 @@ import swarmpy
 from swarmpy.agent.host_monitor import POLL_INTERVAL
 from swarmpy.lab import nodes
 from swarmpy.lab.processes import wait_until
+from tests import engines
 from tests.bench.calls import cpu_seconds
 from tests.bench.contenders import (
     WAIT_TIMEOUT,
@@ -154,6 +155,7 @@ def main() -> None:
     notes, log_notes = Samples(), Samples()
     compileall.compile_dir(Path(swarmpy.__file__).parent, quiet=1)  # as pip does at installation
     with Report("tests.bench.overhead", write=options.write) as report, ExitStack() as stack:
+        report.add(f"On {engines.use_newest()}.")
         contenders: list[Contender] = []
         for kind in (Swarmpy,) if options.alone else (Swarmpy, DockerSwarm):
             name = f"overhead-{os.getpid()}-{len(contenders)}"

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from swarmpy.lab.processes import wait_until
+from tests import engines
 from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live_restore
 from tests.bench.results import Samples, table
 from tests.bench_lab import temporary_lab
@@ -64,15 +65,15 @@ def main() -> None:
     add_write_option(parser)
     options, notes = parser.parse_args(), Samples()
     with Report("tests.bench.stacks", write=options.write) as report:
+        version = engines.use_newest()
         for kind in (Swarmpy, DockerSwarm):
             with temporary_lab("stacks", managers=1, workers=2, with_cluster=False) as lab:
                 without_live_restore(lab)
                 contender = kind(lab)
                 contender.form()
-                version = contender.ask(contender.first, "GET", "/version")["Version"]
                 for _ in range(options.rounds):
                     measure(contender, options.services, notes)
-        report.add(f"{options.services} services, one manager and two workers, Docker Engine {version}.")
+        report.add(f"{options.services} services, one manager and two workers, {version}.")
         report.add(*table(notes.figures, DockerSwarm.name))
 
 

@@ -43,7 +43,7 @@ _BENCH = (
     # The Engine enables forwarding only in its own namespace. New namespaces inherit the host's setting.
     "sysctl -qw net.ipv4.ip_forward=1 && "
     f"{machine.PYTHON} -m tests.bench.beside_swarm --managers 1 --balancer ipvs --rounds 1 --only mesh "
-    f"--only many-services | tee {_BENCH_OUTPUT}"
+    f"--only many-services --installed-engine | tee {_BENCH_OUTPUT}"
 )
 _STARTED = time.monotonic()
 
