@@ -59,6 +59,15 @@ def installation() -> Path | None:
 
 def push(cluster: Cluster, node: str = "m1") -> str:
     """Build the image in a node's Engine, push it to the lab's registry, and return its reference."""
+    with tempfile.NamedTemporaryFile(suffix=".tar") as file:
+        Path(file.name).write_bytes(archive(IMAGE))
+        cluster.engine("load", "-i", file.name, node=node, seconds=300)
+    cluster.engine("push", "-q", IMAGE, node=node, seconds=300)
+    return IMAGE
+
+
+def archive(reference: str) -> bytes:
+    """Return the image as input for `docker load`."""
     home = installation()
     assert home, "PostgreSQL is not installed: mark the test `postgres`"
     layer = io.BytesIO()
@@ -71,12 +80,8 @@ def push(cluster: Cluster, node: str = "m1") -> str:
         "StopSignal": "SIGINT",
         "Volumes": {DATA: {}},
     }
-    image = images.Image(IMAGE, (layer.getvalue(),), ("postgres",), port=5432, settings=settings)
-    with tempfile.NamedTemporaryFile(suffix=".tar") as archive:
-        Path(archive.name).write_bytes(images.bundle([image]))
-        cluster.engine("load", "-i", archive.name, node=node, seconds=300)
-    cluster.engine("push", "-q", IMAGE, node=node, seconds=300)
-    return IMAGE
+    image = images.Image(reference, (layer.getvalue(),), ("postgres",), port=5432, settings=settings)
+    return images.bundle([image])
 
 
 def _add_postgres(tar: tarfile.TarFile, home: Path) -> None:

@@ -317,7 +317,7 @@ test | vagrant) install_packages missing_for_test ;;
 esac
 if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
 install_python
-if [ "${1:-}" = test ]; then install_s3; fi
+if [ "${1:-}" = test ] || [ "${1:-}" = vagrant ]; then install_s3; fi
 if [ "${1:-}" = test ] || [ "${1:-}" = bench ]; then install_traefik; fi
 if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
 if [ "${1:-}" = test ]; then fetch_stock_kernel; fi

@@ -1,4 +1,4 @@
-"""`make test-vagrant`: build a box, then run cases.py against a private libvirtd.
+"""`make test-vagrant`: build a box, then run the cases against a private libvirtd.
 
 libvirtd, its VMs and pytest run in their own network, mount and PID namespaces, so they have no outside
 connectivity and do not outlive the command. Arguments are passed to pytest.
@@ -15,6 +15,7 @@ from pathlib import Path
 from tests import debian
 from tests.vagrant import box
 
+CASES = ("tests/vagrant/cases_lab.py", "tests/vagrant/cases_production.py")
 KVM_SECONDS = 15
 
 
@@ -34,7 +35,7 @@ def main(arguments: list[str]) -> int:
         libvirt = ["bash", Path(__file__).with_name("libvirt.sh"), scratch, driver]
         pytest = [sys.executable, "-m", "pytest", "-p", "no:randomly", "-x", "-v", "-s", "--durations=0"]
         settings = {"LAB_SCRATCH": scratch, "LAB_BOX": str(directory), "LAB_DRIVER": driver}
-        command = [*isolated, *libvirt, *pytest, *arguments, "tests/vagrant/cases.py"]
+        command = [*isolated, *libvirt, *pytest, *arguments, *CASES]
         return subprocess.run(command, cwd=box.ROOT, env=os.environ | settings, check=False).returncode
 
 

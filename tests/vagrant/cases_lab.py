@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.server
 import json
-import os
 import re
 import subprocess
 import threading
@@ -15,17 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.vagrant.lab import ADDRESSES, BARE, BARE_ADDRESS, NAT_GATEWAY, OLD_KERNEL, VagrantLab, until
+from tests.vagrant.lab import ADDRESSES, NAT_GATEWAY, OLD_KERNEL, VagrantLab, until
 
 pytestmark = pytest.mark.timeout(3600)
 IMAGE = "localhost/whoami:1"
 API = "curl -sf --unix-socket /run/swarmpy/swarmpy.sock http://localhost"
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-@pytest.fixture(scope="module")
-def lab() -> VagrantLab:
-    return VagrantLab(Path(os.environ["LAB_SCRATCH"]), Path(os.environ["LAB_BOX"]), os.environ["LAB_DRIVER"])
 
 
 @pytest.fixture
@@ -216,24 +210,6 @@ def test_privileged_task_runs_where_the_daemon_allows_it(lab: VagrantLab) -> Non
     mount = "mkdir /t && mount -t tmpfs none /t && echo mounted"
     assert lab.ssh("m1", f"swarmpy exec admin sh -c '{mount}'") == "mounted"
     lab.ssh("m1", "swarmpy service rm admin")
-
-
-def test_node_add_installs_and_joins_a_bare_machine(lab: VagrantLab) -> None:
-    lab.up_bare_machine()
-    assert lab.ssh(BARE, "command -v docker swarmpy; ls -d /vagrant/* /opt/swarmpy", check=False) == ""
-    addresses = ("--advertise-addr", BARE_ADDRESS, "--data-path-addr", BARE_ADDRESS)
-    add = ("node", "add", *addresses, "--label", "added=yes", f"ssh://{BARE}")
-    output = lab.swarmpy(*add)
-    assert "docker.io" in output
-    assert "is Ready as a worker" in output
-    assert (BARE, "ready", BARE_ADDRESS) in nodes(lab)
-    assert "SWMTKN" not in output + lab.ssh(BARE, "sudo journalctl -b")
-    assert "nothing is installed" in lab.swarmpy(*add)
-    assert BARE in lab.swarmpy("node", "ls", "--filter", "node.label=added=yes")
-    until(
-        lambda: "-on-" in lab.ssh("m1", f"curl -s -m 10 http://{BARE_ADDRESS}:8080/", check=False),
-        "the routing mesh answers on the new node",
-    )
 
 
 def test_uninstalling_keeps_the_volumes(lab: VagrantLab) -> None:

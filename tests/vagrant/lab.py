@@ -16,11 +16,14 @@ from tests.cli.ssh.server import write_script
 from tests.vagrant.box import ROOT
 
 ADDRESSES = {"m1": "192.168.56.11", "w1": "192.168.56.21", "w2": "192.168.56.22"}
-BARE, BARE_ADDRESS = "b1", "192.168.56.101"
-"""The VM that `swarmpy node add` sets up."""
+BARE = {"b1": "192.168.56.101", "b2": "192.168.56.102", "b3": "192.168.56.103"}
+"""The VMs that have neither Docker nor swarmpy at first."""
+HOST = "192.168.56.1"
 OLD_KERNEL = "w1"
 """The VM that boots Debian 11's kernel."""
 NAT_GATEWAY = "10.0.2.1"
+HEARTBEAT_SECONDS = 120
+"""An emulated VM takes a minute to restart its daemon."""
 # Under emulation, reading another clock stops all CPUs, and translated code is reused only at the same address.
 KERNEL_ARGUMENTS = (
     "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off tsc=reliable clocksource=tsc "
@@ -32,7 +35,7 @@ Vagrant.configure("2") do |config|
   config.ssh.connect_timeout = 120
   config.vm.graceful_halt_timeout = 300
   {machines}.each do |name, suffix|
-    next if name == "{bare}" && !ENV["SWARMPY_BARE"]
+    next if name.start_with?("b") && !ENV["SWARMPY_BARE"]
 
     config.vm.define name do |machine|
       machine.vm.provider "libvirt" do |libvirt|
@@ -56,10 +59,11 @@ end
 
 
 class VagrantLab:
-    """One manager and two workers."""
+    """One manager and two workers, or three bare machines."""
 
     def __init__(self, scratch: Path, box: Path, driver: str) -> None:
         self.tree, home = scratch / "swarmpy", scratch / "home"
+        self._machines = ADDRESSES
         self._ssh_config = scratch / "ssh-config"
         self._started = time.monotonic()
         self._environment = os.environ | {
@@ -68,15 +72,13 @@ class VagrantLab:
             "SWARMPY_BOX": "swarmpy-test",
             "SWARMPY_MANAGERS": "1",
             "SWARMPY_WORKERS": "2",
-            "SWARMPY_HEARTBEAT": "120",  # an emulated VM takes a minute to restart its daemon
+            "SWARMPY_HEARTBEAT": str(HEARTBEAT_SECONDS),
         }
         shutil.copytree(ROOT, self.tree, ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "docs"))
         home.mkdir()
-        machines = json.dumps([[name, "-5.10" if name == OLD_KERNEL else ""] for name in (*ADDRESSES, BARE)])
+        machines = json.dumps([[name, "-5.10" if name == OLD_KERNEL else ""] for name in (*ADDRESSES, *BARE)])
         (home / "Vagrantfile").write_text(
-            USER_VAGRANTFILE.format(
-                machines=machines, bare=BARE, driver=driver, box=box, arguments=KERNEL_ARGUMENTS
-            )
+            USER_VAGRANTFILE.format(machines=machines, driver=driver, box=box, arguments=KERNEL_ARGUMENTS)
         )
         self.vagrant("box", "add", "--name", "swarmpy-test", str(box / "debian.box"))
 
@@ -104,7 +106,7 @@ class VagrantLab:
         """
         output = self.vagrant(*words)
         shown = subprocess.run(
-            ["vagrant", "ssh-config"],
+            ["vagrant", "ssh-config", *self._machines],
             cwd=self.tree,
             env=self._environment,
             capture_output=True,
@@ -114,16 +116,33 @@ class VagrantLab:
         self._ssh_config.write_text(shown.stdout)
         return output
 
-    def up_bare_machine(self) -> None:
-        self._environment["SWARMPY_BARE"] = "1"
-        self.up("up", "--provider=libvirt", "--no-destroy-on-error", BARE)
+    def up_bare_machines(self) -> None:
+        self._environment["SWARMPY_BARE"] = str(len(BARE))
+        self._machines = BARE
+        self.up("up", "--provider=libvirt", "--no-destroy-on-error", *BARE)
 
     def swarmpy(self, *words: str) -> str:
-        """Run the host's swarmpy against m1 over ssh, streaming and returning its output."""
+        """Run the host's swarmpy, with the VMs as hosts of ssh. Streams and returns its output."""
         wrapper = self._ssh_config.with_name("bin") / "ssh"
         write_script(wrapper, f'exec {shutil.which("ssh")} -F {self._ssh_config} "$@"')
         path = {"PATH": f"{wrapper.parent}:{os.environ['PATH']}"}
-        return self._stream([sys.executable, "-m", "swarmpy", "-H", "ssh://m1", *words], ROOT, path)
+        return self._stream([sys.executable, "-m", "swarmpy", *words], ROOT, path)
+
+    def follow(self, machine: str, command: str) -> str:
+        """Run a long shell command as user vagrant, streaming and returning all its output."""
+        return self._stream(["ssh", "-F", str(self._ssh_config), machine, command], ROOT, {})
+
+    def upload(self, machine: str, *paths: Path) -> None:
+        """Copy files and directories into the home of user vagrant."""
+        ssh = f"ssh -F {self._ssh_config}"
+        subprocess.run(["rsync", "-rlp", "--exclude=.*", "-e", ssh, *paths, f"{machine}:"], check=True)
+
+    def reboot(self, machine: str) -> None:
+        """Run `reboot` in a VM, and wait until it can be logged in to again."""
+        boot_id = "cat /proc/sys/kernel/random/boot_id"
+        before = self.ssh(machine, boot_id)
+        self.ssh(machine, "sudo reboot", check=False)
+        until(lambda: self.ssh(machine, boot_id, check=False) not in ("", before), f"{machine} is back", 900)
 
     def ssh(self, machine: str, command: str, *, check: bool = True) -> str:
         """Run a shell command as user vagrant and return its stdout. Plain ssh is seconds faster than
