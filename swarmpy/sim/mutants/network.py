@@ -189,7 +189,7 @@ def _unwired_traffic() -> list[Patch]:
     faults=BENIGN_FAULTS,
 )
 def _unlistening_traffic() -> list[Patch]:
-    return [(readiness, "missing_ports", lambda assigned, health, sockets: (frozenset(), 0.0))]
+    return [(readiness, "missing_ports", lambda *_: (frozenset(), 0.0))]
 
 
 @bug("port-twice", "a port is published by two services", scenario="cluster", faults=BENIGN_FAULTS)

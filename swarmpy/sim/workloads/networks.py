@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy.model.commands import AnyCommand, CreateNetwork, RemoveNetwork
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.state.snapshot import ClusterState
 
@@ -54,6 +55,8 @@ def randomize_listen_delay(spec: dict[str, Any], rng: random.Random) -> None:
     if name != "web":
         return
     kind = rng.choice(("web", "web", "slow", "slow", "deaf"))
+    if kind == "deaf" and ROUTES_LABEL in spec["Labels"]:  # its tasks would fail
+        kind = "slow"
     container["Image"] = f"{kind}:{tag}"
     if kind == "deaf":
         spec["Labels"][readiness.LABEL] = "2s"

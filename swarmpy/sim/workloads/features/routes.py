@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.pki import routes as pki
+from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.plan.routes.certificates import account_of
 from swarmpy.ports import ControlPlane
@@ -37,6 +38,8 @@ class Routes(Feature):
 
     def extend_spec(self, spec: dict[str, Any]) -> None:
         """Add a route with a certificate from the internal CA or from the ACME CA."""
+        if readiness.LABEL in spec["Labels"]:  # it never listens
+            return
         host = f"{spec['Name']}.example.test"
         self.sim.acme.responders[host] = self._thumbprint
         spec["Labels"][ROUTES_LABEL] = f"{host},port=80,tls={self.rng.choice(('internal', 'auto'))}"
