@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -35,6 +35,8 @@ MAX_ATTEMPTS = 3
 """For volumes whose containers start or stop at the wrong moment, as in an update."""
 RETRY_INTERVAL = 2.0
 MAX_PROGRESS_LENGTH = 200
+MAX_CLEANUP_WAIT = 30.0
+"""Seconds for which a stored snapshot waits for the nodes to remove unused copies. The next one goes on."""
 MAX_SILENCE = 1800.0
 """Seconds without progress after which a node is given up, so that its hung disk stops no other's snapshots.
 """
@@ -196,7 +198,11 @@ class Capture:
         for (name, node_id), outcome in results.outcomes.items():
             if outcome.method in ("", ss.FREEZE):
                 keep[node_id].append(name)
-        await ask_each(nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id]))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MAX_CLEANUP_WAIT):
+                await ask_each(
+                    nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id])
+                )
 
 
 class _Part:
