@@ -88,6 +88,15 @@ def pulling_slots(slot_index: SlotIndex) -> list[Slot]:
     return [slot for slot in slots if slot.live[-1].only_pulls]
 
 
+def withdraw_pulls(service: Service, slot_index: SlotIndex) -> Plan:
+    """Delete the pull tasks of a start-first service that are older than its last change, which may have been
+    that of the order. The update creates those again that it still needs.
+    """
+    pulls = (slot.live[-1] for slot in pulling_slots(slot_index) if len(slot.live) > 1)
+    stale = (pull for pull in pulls if pull.created_at < service.updated_at)
+    return Plan(tuple(Delete("task", pull.id, "its service has changed") for pull in stale))
+
+
 def finish_pulls(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
     """Replace each pull task that has done its work with the real task, and stop the old one."""
     changes: list[Change] = []

@@ -202,6 +202,13 @@ def _stop_first(now: int, state: ClusterState, cached: ServiceCache, _limit: int
     )
 
 
+def _withdraw_pulls(_now: int, _state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    service = cached.service
+    if service is None or update.effective_config(service).order != "start-first":
+        return EMPTY_PLAN
+    return update_pull.withdraw_pulls(service, cached.slot_index)
+
+
 def _finish_pulls(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     service = cached.service
     return update_pull.finish_pulls(now, state, service, cached.slot_index) if service else EMPTY_PLAN
@@ -268,6 +275,7 @@ STEPS = (
     Step(cluster=holds.plan),
     Step(service=_finish_moves, applies_to=_is_changing),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
+    Step(service=_withdraw_pulls, applies_to=_is_pulling, volatile=_is_pulling),
     Step(service=_rolling_update, applies_to=_is_rolling),
     Step(service=_finish_pulls, applies_to=_is_pulling, volatile=_is_pulling),
     Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),

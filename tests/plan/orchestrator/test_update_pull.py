@@ -130,3 +130,15 @@ def test_a_pull_that_finds_no_node_does_not_hold_up_a_drain():
     for _ in range(20):
         stage.advance(1)
     assert images(stage, key) == []
+
+
+def test_a_change_to_start_first_during_the_pull_stops_nothing():
+    stage, key = updating()
+    stage.advance(1)
+    stage.update(key, web("app:2", UpdateConfig={"Order": "start-first"}))
+    [task] = starting(stage, key)
+    stage.report(task, TaskState.READY)
+    assert images(stage, key) == ["app:1"]
+    stage.run_agents()
+    stage.advance(6)
+    assert images(stage, key) == ["app:2"]
