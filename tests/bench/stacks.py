@@ -49,7 +49,8 @@ def measure(contender: Contender, services: int, notes: Samples) -> None:
                 assert time.monotonic() - started < 300, "the stack did not converge"
                 time.sleep(0.25)
             notes.add(f"{what}: all tasks running (s)", contender.name, time.monotonic() - started)
-    subprocess.run([*cli, "rm", "--detach=false", "bench"], check=True, capture_output=True)
+    # With --detach=false, Docker 28's CLI can wait forever.
+    subprocess.run([*cli, "rm", "bench"], check=True, capture_output=True)
     wait_until(lambda: not contender.ask(node, "GET", "/tasks"), 120, "the tasks are removed")
     wait_until(
         lambda: "bench_default" not in str(contender.ask(node, "GET", "/networks")),
