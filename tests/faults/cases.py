@@ -321,7 +321,8 @@ def _steal(field: Harness, thief: str, owner: str) -> None:
     kept.mkdir()
     _move(state, kept)
     try:
-        shutil.copytree(field.home(owner), state, dirs_exist_ok=True, ignore=shutil.ignore_patterns("restic"))
+        skipped = shutil.ignore_patterns("restic", "*.sock")
+        shutil.copytree(field.home(owner), state, dirs_exist_ok=True, ignore=skipped)
         field.strike(owner, thief)
         field.start([thief], "daemon", joins=False)
         field.count("identities stolen")
