@@ -22,6 +22,8 @@ DAEMON_JSON = Path("/etc/docker/daemon.json")
 RECORD = Path("/etc/swarmpy/install.json")
 FILES = (UNIT, SHUTDOWN_UNIT, MODULES, DAEMON_JSON, RECORD)
 STATE_DIR = Path("/var/lib/swarmpy")
+RUNTIME_DIR = Path("/run/swarmpy")
+"""systemd keeps it when the unit stops, for the containers that mount it."""
 DOCKER_SWARM_STATE = "/var/lib/docker/swarm/docker-state.json"
 """Exists while the Engine is part of a Docker swarm."""
 CONTEXT = "swarmpy"
@@ -122,7 +124,7 @@ def uninstall(machine: Machine, *, force: bool) -> list[Change]:
             Remove(UNIT),
             _systemctl("daemon-reload"),
         ]
-        changes += [] if machine.in_cluster else [Remove(STATE_DIR)]
+        changes += [] if machine.in_cluster else [Remove(STATE_DIR), Remove(RUNTIME_DIR)]
     if MODULES in machine.files:
         changes.append(Remove(MODULES))
     changes += _restore_live_restore(machine, record.live_restore_was)

@@ -105,6 +105,15 @@ def test_uninstalling_undoes_everything() -> None:
     assert uninstall(BARE, force=False) == []
 
 
+def test_uninstalling_removes_the_directories_that_systemd_creates_for_the_unit() -> None:
+    settings = dict(line.split("=", 1) for line in PACKAGED[UNIT].splitlines() if "Directory=" in line)
+    changes = uninstall(installed(BARE), force=False)
+    stopped = changes.index(Run(("systemctl", "disable", "--now", "swarmpy.service")))
+    assert Remove(Path("/run", settings.pop("RuntimeDirectory"))) in changes[stopped:]
+    assert Remove(Path("/var/lib", settings.pop("StateDirectory"))) in changes[stopped:]
+    assert settings == {}
+
+
 def test_keys_added_after_installing_survive_uninstalling() -> None:
     machine = installed(BARE)
     machine = replace(machine, files=machine.files | {DAEMON_JSON: '{"live-restore": true, "debug": true}'})
@@ -160,7 +169,7 @@ def test_a_member_is_uninstalled_only_by_force_and_keeps_its_state() -> None:
         uninstall(member, force=False)
     removed = [str(item.path) for item in uninstall(member, force=True) if isinstance(item, Remove)]
     assert str(UNIT) in removed
-    assert not [path for path in removed if path.startswith("/var")]
+    assert not [path for path in removed if path.startswith(("/var", "/run"))]
 
 
 def test_writing_follows_a_link_and_keeps_the_mode(tmp_path: Path) -> None:
