@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Generator
 
 import pytest
@@ -43,6 +44,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
 
 
 def _boots(item: pytest.Item) -> bool:
+    if os.environ.get("SWARMPY_KERNEL") == "here":
+        return False  # `python -m tests.qemu` shares one kernel, and its first cases need it untouched
     return _has(item, "uml") or _has(item, "qemu")
 
 

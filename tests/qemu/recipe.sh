@@ -11,7 +11,7 @@ say() { echo "image: $*"; }
 say "fetching Debian $suite"
 packages=systemd-sysv,udev,dbus,openssh-server,linux-image-amd64,initramfs-tools,kmod,zstd
 packages=$packages,docker.io,docker-registry,pebble,iptables,nftables,libnftables1,ipvsadm,busybox-static
-packages=$packages,python3,python3-venv,iproute2,iputils-ping,procps,tcpdump
+packages=$packages,python3,python3-venv,iproute2,iputils-ping,procps,tcpdump,curl
 debootstrap --variant=minbase --include="$packages" "$suite" "$root" "$mirror" >"$folder/debootstrap.log" 2>&1 ||
     { tail -n 20 "$folder/debootstrap.log"; exit 1; }
 

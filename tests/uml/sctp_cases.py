@@ -149,7 +149,7 @@ async def test_associations_through_vip(
 @pytest.mark.parametrize("module", [mesh4, mesh6], ids=["4", "6"])
 async def test_associations_through_routing_mesh(module: ModuleType) -> None:
     """Every node serves the port, with or without a local task. Associations survive task removal."""
-    with module.whole() as mesh:
+    with module.build_lab() as mesh:
         await module.repair(mesh)
         for node in mesh.nodes:
             await _apply(node, tuple(_with_snat(port) for port in node.table.ports))
