@@ -149,6 +149,8 @@ class _Copies:
         current = list(filter(_is_current, self.records.values()))
         if not current or any(item.restored_from for item in current):
             self._replay_marks()
+        else:
+            self._update_old_copies()
         self._record_found(external=external)
         self._confirm(complete=complete)
         cause = f"the nodes were asked for volume {self._name}"
@@ -212,6 +214,18 @@ class _Copies:
             unwritten=False,
             node_name=name or target.node_name, restored_from=mark.at - 1,  # its own mark may say more
         )  # fmt: skip
+
+    def _update_old_copies(self) -> None:
+        """After a restore, the current copy may be known before the others' nodes answer: from an adopted
+        task, or from an earlier survey. Their marks then only say which of them were moved since the backup.
+        """
+        backup = max(item.restored_from for item in self.records.values())
+        for node_id, copy in self._found.items():
+            record, mark = self._record(node_id), copy.mark
+            is_confirmed = node_id in self.records and not record.restored_from
+            if backup and mark is not None and mark.at > backup and not (is_confirmed or record.users):
+                left_by = () if mark.moved_to else tuple(sorted({*record.left_by, *mark.users}))
+                self.records[node_id] = replace(record, moved_to=mark.moved_to, left_by=left_by)
 
     def _record_found(self, *, external: bool) -> None:
         """Record the volumes that users made. An empty one matters only if the stack file asks for it."""

@@ -10,6 +10,8 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import VolumeUser
 from swarmpy.model.streams.volumes import LocalVolume, Mark
 from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes.copies import is_superseded
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.plan.harness import make_node
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
@@ -122,6 +124,39 @@ def test_marks_say_where_the_data_went_after_a_backup(cluster, marks, expected):
     cluster.settle()
     assert cluster.where() == [expected]
     assert not any(volume.restored_from for volume in cluster.state.volumes)
+
+
+def moves(cluster) -> dict[str, str]:
+    return {item.node_name: item.moved_to.removeprefix("node-") for item in cluster.state.volumes}
+
+
+def test_a_node_that_answers_late_still_says_that_its_copy_was_moved(cluster):
+    backup = restored(cluster)
+    cluster.disks = {"w1": marked(backup + 1, "w1", "w2"), "w2": marked(backup + 2, "w2")}
+    cluster.set_node("w1", state=NodeState.DOWN)
+    cluster.settle()
+    cluster.set_node("w1", state=NodeState.READY)
+    cluster.settle()
+    assert (cluster.where(), moves(cluster)) == (["w2"], {"w1": "w2", "w2": ""})
+    assert is_superseded(cluster.state, cluster.state.volume_on("data", "node-w1"))
+
+
+@pytest.mark.parametrize("in_backup", [True, False])
+@pytest.mark.parametrize("onward", ["w3", ""])
+def test_marks_describe_the_other_copies_if_a_task_was_adopted_first(cluster, in_backup, onward):
+    """The data went from w1 to w2. The task now runs on w3, with that data or without."""
+    backup = restored(cluster)
+    [old] = cluster.state.volumes
+    stale = replace(new_volume(cluster.state, "data", "node-w2"), moved_to="node-w1", restored_from=backup)
+    cluster.put(
+        Put(replace(old, users=(), left_by=DB)),
+        Put(replace(new_volume(cluster.state, "data", "node-w3"), users=DB)),
+        *[Put(stale)] * in_backup,
+    )
+    cluster.disks = {"w1": marked(backup + 1, "w1", "w2"), "w2": marked(backup + 2, "w2", onward)}
+    cluster.settle()
+    assert (cluster.where(), moves(cluster)) == (["w3"], {"w1": "w2", "w2": onward, "w3": ""})
+    assert is_superseded(cluster.state, cluster.state.volume_on("data", "node-w2")) == bool(onward)
 
 
 @pytest.mark.parametrize("target", ["w2", "unknown"])
