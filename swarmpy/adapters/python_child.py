@@ -19,8 +19,12 @@ async def run_module(module: str, *args: str, stdin: bytes = b"", timeout: float
         stderr=asyncio.subprocess.DEVNULL,
     )
     try:
+        assert process.stdin is not None
+        if not process.stdin.is_closing():  # uvloop raises RuntimeError if the child has exited
+            process.stdin.write(stdin)
+            process.stdin.close()
         async with asyncio.timeout(timeout):
-            return (await process.communicate(stdin))[0]
+            return (await process.communicate())[0]
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):

@@ -89,7 +89,10 @@ class Remote:
             cwd=ROOT,
             **dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE),
         )
-        out, err = await process.communicate(stdin.encode())
+        if not process.stdin.is_closing():  # uvloop raises RuntimeError if the command has exited
+            process.stdin.write(stdin.encode())
+            process.stdin.close()
+        out, err = await process.communicate()
         return CommandResult(process.returncode, out.decode(), err.decode())
 
     async def swarmpy(self, *words: str, **more: str) -> CommandResult:
