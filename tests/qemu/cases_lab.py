@@ -78,8 +78,8 @@ def cluster() -> Iterator[EmulatedCluster]:
     lab = labs.up("stock", print, managers=1, workers=2, balancer="ipvs")
     try:
         made = EmulatedCluster(lab)
-        # Emulated nodes stall for seconds and must not be marked down.
-        made.docker("swarm", "update", "--dispatcher-heartbeat", "60s")
+        # Emulated daemons stall for seconds, can take minutes to restart, and must not be marked down.
+        made.docker("swarm", "update", "--dispatcher-heartbeat", "5m")
         made.swarmpy("network", "create", "-d", "overlay", "front")
         made.swarmpy("network", "create", "-d", "overlay", "--opt", "encrypted", "sealed")
         made.create("web", "--network", "front", "-p", f"{PORT}:80", "--mode", "global")
