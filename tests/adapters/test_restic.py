@@ -93,7 +93,7 @@ async def test_a_stream_that_fails_stores_nothing_and_shows_no_password(restic, 
         yield bytes(4 << 20)
         yield b"restic is reading by now"
         (running,) = restic_processes(repository)
-        assert os.getpriority(os.PRIO_PROCESS, int(running.name)) == 0
+        assert os.getpriority(os.PRIO_PROCESS, int(running.name)) == os.nice(0)
         assert (
             repository.password not in (running / "cmdline").read_text() + (running / "environ").read_text()
         )
