@@ -64,10 +64,11 @@ def test_health_check_and_start_errors_are_explained(cluster: Cluster) -> None:
 
 @pytest.mark.full
 def test_update_that_continues_after_failures_warns(cluster: Cluster) -> None:
+    """The new task must be seen running, or the old one stays and the update retries indefinitely."""
     flags = ("--update-failure-action", "continue", "--update-order", "start-first", "--update-monitor", "3s")
     cluster.create("k", *flags, image=BUSYBOX, command=IDLE)
     cluster.wait_running("k", 1)
-    done = cluster.swarmpy("service", "update", "--args", "sh -c 'echo oops; exit 3'", "k")
+    done = cluster.swarmpy("service", "update", "--args", "sh -c 'echo oops; sleep 1; exit 3'", "k")
     print(done.stdout, done.stderr)
     assert "tasks: failed 1 time, last exit code 3" in done.stdout
     assert "| oops" in done.stderr

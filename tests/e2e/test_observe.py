@@ -154,9 +154,11 @@ def test_prometheus_scrapes_all_nodes_also_without_quorum(cluster: Cluster, tmp_
             wait_until(lambda: value_of("sum(swarmpy_agent_connected)") == ["5"], 60, "all agents connect")
             assert len(audit_lines(cluster, "node drained: node=w2 ")) == 1  # although every log was replayed
             assert len(audit_lines(cluster, "service created: service=web ")) == 1
+            alert = 'ALERTS{alertname="SwarmpyNoLeader"}'  # also pending until a manager has been scraped
             for name in ("m2", "m3"):
                 labs.kill(lab, lab.node(name), "daemon")
-            wait_until(lambda: value_of('ALERTS{alertname="SwarmpyNoLeader"}') == ["1"], 60, "no leader")
+            wait_until(lambda: value_of("swarmpy_raft_has_leader") == ["0"], 60, "m1 has no leader")
+            wait_until(lambda: value_of(alert) == ["1"], 60, "the alert is raised")
             assert values(scrape(cluster, "m1"), "swarmpy_raft_has_leader") == [0]
             wait_until(lambda: value_of("sum(up)") == ["3"], 30, "the other nodes are still scraped")
         finally:
