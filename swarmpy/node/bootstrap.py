@@ -27,7 +27,7 @@ from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.disks import settings as disks
-from swarmpy.plan.features import AUTO_AFFINITY, FEATURE_LEVEL
+from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 from swarmpy.state.changes import Put
@@ -70,7 +70,7 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         volume_affinity=AUTO,
         disk_threshold=DEFAULT_THRESHOLD,
         log_rotation=True,
-        feature_level=AUTO_AFFINITY.level,
+        feature_level=FEATURE_LEVEL,
     )
     if request.auto_lock:
         cluster_object = _with_autolock(cluster_object, entropy)
