@@ -20,7 +20,7 @@ from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.labels.snapshots import COMMAND_LABEL as SNAPSHOT_COMMAND_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
-from swarmpy.model.specs import TaskTemplate, network_view, service_view
+from swarmpy.model.specs import ServiceSpec, TaskTemplate, network_view, service_view
 from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_mode
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.template import uses_full_syntax
@@ -77,6 +77,7 @@ RELEASES = Feature("stack releases", 2)
 DISKS = Feature("disk thresholds and log defaults", 2)
 TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
+ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -111,6 +112,16 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
 def used_by_affinity(labels: Mapping[str, str]) -> list[Feature]:
     """Return the features that the volume affinity of a service or a cluster spec uses."""
     return [AUTO_AFFINITY] if labels.get(volumes.LABEL) == volumes.AUTO else []
+
+
+def used_by_routes(spec: ServiceSpec) -> list[Feature]:
+    """Return the features that a service's routes use, beyond ROUTES."""
+    if not spec.routes:
+        return []
+    from swarmpy.model.labels.older_routes import new_options
+
+    names = new_options(spec.labels[ROUTES_LABEL])
+    return [Feature(f"routes with {name}", ROUTE_OPTIONS.level) for name in names]
 
 
 def is_in_use(state: ClusterState, feature: Feature) -> bool:
@@ -158,6 +169,7 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
             labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
             labelled += used_by_affinity(spec.labels)
+            labelled += used_by_routes(spec)
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]

@@ -1257,6 +1257,7 @@ _ROUTE_TEXTS = st.builds(
     st.lists(
         st.sampled_from(
             [",port=81", ",tls=off", ",tls=secret:s", ",strip-path=true", ",redirect=c.test", ",sticky=true",
+             ",health=/up/?a=b",
              ",allow=::1", ",idle-timeout=9s", ",protocol=h2c", ",basic-auth=u:$5$s$" + "a" * 43, ";d.test"]
         ),
         max_size=5, unique=True,

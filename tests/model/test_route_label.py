@@ -11,6 +11,7 @@ USER = "ann:$6$salt$" + "a" * 86
     ("text", "route"),
     [
         ("Shop.Example.com.", Route("shop.example.com")),
+        ("a.test,health=/up/?a=1&b=%20", Route("a.test", health="/up/?a=1&b=%20")),
         ("a.test/api/", Route("a.test", "/api")),
         ("*.a.test, tls=secret:star", Route("*.a.test", tls="secret", secret="star")),
         ("host=a.test,path=/v1,port=81,tls=off", Route("a.test", "/v1", 81, "off")),
@@ -39,6 +40,9 @@ def test_routes_parse_and_format(text, route):
         ("a.test/api/*", "needs no wildcard"),
         ("a.test/a/../b", "not a path prefix"),
         ("a.test/a#b", "not a path prefix"),
+        ("a.test,health=up", "not a request path"),
+        ("a.test,health=/up HTTP/1.0", "not a request path"),
+        ("a.test,health=/100%", "not a request path"),
         ("port=80", "host is missing"),
         ("a.test,port=0", "not a port"),
         ("a.test,b.test", "not a route option"),

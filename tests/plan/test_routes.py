@@ -5,10 +5,12 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.network.host_usage import HostPort, HostUsage
+from swarmpy.model.network.tables import before_full_routes
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.admission.admit import admit
@@ -166,6 +168,26 @@ def test_older_nodes_are_named_and_get_no_routed_task():
     cluster.put(Put(replace(cluster.state.nodes["node-old"], manager_address="192.0.2.1:2377")))
     with pytest.raises(ClusterError, match=r"routes need swarmpy 0\.3\.0"):
         cluster.deploy("web", "a.test")
+
+
+def test_a_node_with_0_3_gets_routes_without_the_options_that_it_cannot_read():
+    cluster = Cluster(make_node("a", feature_level=3), make_node("old", feature_level=2))
+    full = "a.test,port=80,health=/up"
+    assert "ignore health in routes until they are upgraded: old" in cluster.deploy("web", full, 2)
+    assert cluster.state.cluster.feature_level == 3
+    for table, health in ((cluster.table(), "/up"), (before_full_routes(cluster.table()), "")):
+        assert [one.route.health for one in proxy_config(table, None).backends] == [health]
+    web = cluster.state.services["web"]
+    sent = {one.node_id: build_assignment(one, web, cluster.state) for one in cluster.tasks()}
+    assert sent["node-a"].service_labels[LABEL] == full
+    assert sent["node-old"].service_labels[LABEL] == "a.test,port=80"
+
+
+def test_new_options_need_upgraded_managers():
+    cluster = Cluster()
+    cluster.put(Put(replace(cluster.state.nodes["node-a"], manager_address="192.0.2.1:2377")))
+    with pytest.raises(ClusterError, match=r"routes with health need swarmpy 0\.4\.0"):
+        cluster.deploy("web", "a.test;b.test, health = /up")
 
 
 @pytest.mark.parametrize("config", [None, {"Parallelism": 1}, {"Order": ""}])

@@ -10,10 +10,12 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.network.tunnels import TunnelReport
-from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
-from swarmpy.model.specs import template_view
+from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
+from swarmpy.model.specs import ServiceSpec, template_view
+from swarmpy.plan import features
 from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.survey import start_marks
@@ -48,7 +50,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         endpoint=task.endpoint,
         desired=TaskState.RUNNING if task.kept else task.desired,
         auth=task.auth,
-        service_labels=service.view.labels if service else {},
+        service_labels=_labels_for(state.nodes.get(task.node_id), service.view) if service else {},
         state=task.status.state,
         networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
@@ -59,6 +61,16 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         rotate_logs=disks.rotates_logs(state),
     )
+
+
+def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
+    """Return a service's labels as the node can read them, so that it still waits for the routes' ports."""
+    is_older = node and features.node_level(node.description) < features.ROUTE_OPTIONS.level
+    if not (is_older and features.used_by_routes(spec)):
+        return spec.labels
+    from swarmpy.model.labels.older_routes import older_label
+
+    return spec.labels | {ROUTES_LABEL: older_label(spec.routes)}
 
 
 @dataclass(slots=True)

@@ -26,6 +26,7 @@ _EXAMPLE = "shop.example.com/api or host=shop.example.com,port=8080"
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = rf"(?:\*\.)?(?:{_DNS_LABEL}\.)*{_DNS_LABEL}"
 _PATH = r"(?:/[A-Za-z0-9._~@:+-]+)*"
+_HEALTH = r"/(?:[A-Za-z0-9._~@:+/-]|%[0-9A-Fa-f]{2})*(?:\?(?:[A-Za-z0-9._~@:+/=&-]|%[0-9A-Fa-f]{2})+)?"
 _SECRET_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"  # noqa: S105  a pattern for names
 # The proxy computes the hash for every request, so the cost is limited.
 _PASSWORD_HASH = r"\$[56]\$[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}|\$2[aby]\$0[4-8]\$[./A-Za-z0-9]{53}"  # noqa: S105  a pattern
@@ -56,6 +57,8 @@ class Route(NamedTuple):
     """The client networks (CIDR) that are served; empty for all."""
     basic_auth: tuple[str, ...] = ()
     """USER:HASH entries."""
+    health: str = ""
+    """The path, with any query, at which a task is asked whether it is ready. It is sent as it is."""
 
     @property
     def address(self) -> str:
@@ -125,6 +128,15 @@ def _path(text: str) -> str:
             "and . _ ~ @ : + -; it matches everything below it, so it needs no wildcard"
         )
     return path or "/"
+
+
+def _health(text: str) -> str:
+    if len(text) > 200 or not re.fullmatch(_HEALTH, text):
+        raise ValueError(
+            f"{_quoted(text)} is not a request path: use one such as /up or /health/?full=1, with up to 200 "
+            "letters, digits and . _ ~ @ : + -, and %XX for any other character"
+        )
+    return text
 
 
 def parse_port(text: str) -> int:
@@ -203,6 +215,7 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "idle-timeout": _idle_timeout,
     "allow": _network,
     "basic-auth": _user,
+    "health": _health,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth")

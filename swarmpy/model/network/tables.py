@@ -67,8 +67,10 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     vips: tuple[str, ...] = ()
     """Virtual IPs; empty in dnsrr mode."""
     routes: str = ""
-    """Its routes that are in effect, in the syntax of their label. Ingress network only."""
+    """Its routes that are in effect, in the syntax of their label as 0.3.0 reads it. Ingress network only."""
     canary: CanaryShare | None = None
+    full_routes: str = ""
+    """The routes with all their options, if `routes` lacks any."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -199,9 +201,15 @@ def digest(table: NetworkTable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
+def before_full_routes(table: NetworkTable) -> NetworkTable:
+    """Return what a node with 0.3.0 keeps of `table`."""
+    replace = msgspec.structs.replace
+    return replace(table, services=tuple(replace(one, full_routes="") for one in table.services))
+
+
 def before_routes(table: NetworkTable) -> NetworkTable:
     """Return what a node from before 0.3.0 keeps of `table`."""
-    replace = msgspec.structs.replace
+    replace, table = msgspec.structs.replace, before_full_routes(table)
     return replace(
         table,
         endpoints=tuple(replace(one, route_ports=(), canary=False) for one in table.endpoints),

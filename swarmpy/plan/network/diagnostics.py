@@ -15,11 +15,11 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath
 from swarmpy.model.network.host_usage import HostUsage
-from swarmpy.model.network.tables import NetworkTable, before_routes, digest
+from swarmpy.model.network.tables import NetworkTable, before_full_routes, before_routes, digest
 from swarmpy.model.objects import Node
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.features import ROUTES, node_level
+from swarmpy.plan.features import ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.snapshot import ClusterState
 
@@ -213,14 +213,18 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
     }
     for network_id in data.network_ids:
         digests = [digest(item) for item in data.leader_tables[network_id]]
-        older = [digest(before_routes(item)) for item in data.leader_tables[network_id]]
+        older = {  # the level below which a node has that digest
+            digest(kept(item)): feature.level
+            for kept, feature in ((before_routes, ROUTES), (before_full_routes, ROUTE_OPTIONS))
+            for item in data.leader_tables[network_id]
+        }
         for node_id, report in sorted(data.reports.items()):
             expected = [network_id in networks for networks in node_networks[node_id]]
             held_digest = report.digests.get(network_id, "")
             if held_digest in digests or (not held_digest and not all(expected)):
                 continue
             node = data.after.nodes.get(node_id)
-            if held_digest in older and node and node_level(node.description) < ROUTES.level:
+            if node and node_level(node.description) < older.get(held_digest, 0):
                 continue
             changing = len(set(digests)) != 1 or expected[0] != expected[1]
             detail = (

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.routes import Settings, parse_settings
+from swarmpy.model.labels.older_routes import new_options
+from swarmpy.model.labels.routes import LABEL, Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
@@ -113,6 +114,8 @@ def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
 def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn about what keeps a service's routes from answering every request."""
     yield from _address_warning(state, old, new)
+    if (names := new_options(new.view.labels[LABEL])) and (older := _older_proxies(state)):
+        yield f"these nodes ignore {' and '.join(names)} in routes until they are upgraded: {older}"
     if old is None or not old.view.routes:
         level = features.ROUTES.level
         outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
@@ -128,6 +131,13 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
             "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
             f"{condition}use --update-order start-first, or more replicas"
         )
+
+
+def _older_proxies(state: ClusterState) -> str:
+    """Return the names of the nodes that serve routes, but without the options of 0.4.0."""
+    levels = range(features.ROUTES.level, features.ROUTE_OPTIONS.level)
+    older = (one for one in state.nodes if features.node_level(one.description) in levels)
+    return ", ".join(sorted(one.hostname for one in older))
 
 
 def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

@@ -31,9 +31,10 @@ def proxy_config(table: NetworkTable, certificates: Certificates | None) -> Prox
 
     backends = (
         backend(service, route)
-        for service in table.services if service.routes
-        for route in routes_of({LABEL: service.routes})
-    )  # fmt: skip
+        for service in table.services
+        if (text := service.full_routes or service.routes)
+        for route in routes_of({LABEL: text})
+    )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
     return ProxyConfig(settings, tuple(backends), certificates)
 

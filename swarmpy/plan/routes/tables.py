@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
@@ -21,7 +22,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
-        entries[key] = replace(entry, routes=format_routes(own))
+        older, full = older_label(own), format_routes(own)
+        entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
     endpoints = (
         replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))
         if (one.serving or one.canary) and one.service_id in routes
