@@ -424,6 +424,20 @@ async def test_acme_challenges_are_answered_despite_any_option(site):
     assert (await site.get("b.test", "/.well-known/acme-challenge/to-ken")).task == "t1"
 
 
+@root
+async def test_a_cdn_can_forward_a_challenge_by_https_before_there_is_a_certificate(site):
+    async def issuer(host):
+        reply = await site.curl(f"https://{host}/.well-known/acme-challenge/token", "-w", "%{certs}")
+        assert reply.body.startswith("token.thumb"), reply
+        return reply.body.partition("Issuer:")[2].splitlines()[0].partition("=")[2].strip()
+
+    routes, pems = {"a.test;x.c.test;*.c.test": "t1"}, {"*.c.test": self_signed("*.c.test")}
+    await site.apply(routes, Certificates(pems, "thumb"))
+    assert (await issuer("a.test"), await issuer("x.c.test")) == ("swarmpy placeholder", "*.c.test")
+    await site.apply(routes, Certificates({**pems, "a.test": self_signed("a.test")}, "thumb"))
+    assert await issuer("a.test") == "a.test"
+
+
 # ---------------------------------------------------------------- options
 
 

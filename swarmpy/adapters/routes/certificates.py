@@ -5,14 +5,18 @@ from __future__ import annotations
 import hashlib
 import json
 import ssl
+import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.model.routes import Certificates
+from swarmpy.model.labels.routes import AUTO
+from swarmpy.model.routes import Backend, Certificates
 
 _INDEX = "certificates.json"
+_PLACEHOLDER = "placeholder.crt"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +53,28 @@ def store(process: MasterProcess, certificates: Certificates) -> StoredCertifica
         if str(path) not in stored.paths.values():
             path.unlink(missing_ok=True)
     return stored
+
+
+def with_placeholders(
+    process: MasterProcess, stored: StoredCertificates, backends: Iterable[Backend]
+) -> dict[str, str]:
+    """Return each host's file, with an untrusted certificate for the hosts that wait for HTTP-01.
+
+    A CDN that reaches the nodes only by HTTPS needs a handshake to forward the challenge. Raises OSError.
+    """
+    hosts = {backend.route.host for backend in backends if backend.route.tls == AUTO}
+    uncovered = [host for host in hosts if not {host, f"*.{host.partition('.')[2]}"} & stored.paths.keys()]
+    waiting = [host for host in uncovered if not host.startswith("*")]
+    if not stored.thumbprint or not waiting:
+        return stored.paths
+    path = process.directory / _PLACEHOLDER
+    if not path.exists():
+        from swarmpy.pki import routes as pki
+
+        now = time.time_ns()
+        bundle = pki.issue(*pki.create_ca("swarmpy placeholder", now), "placeholder.invalid", now)
+        process.write(_PLACEHOLDER, (bundle.chain + bundle.key).encode())
+    return {**dict.fromkeys(waiting, str(path)), **stored.paths}
 
 
 def _problem(path: Path) -> str:

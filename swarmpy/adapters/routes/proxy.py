@@ -78,7 +78,8 @@ class HAProxy:
         stored = certificates.store(process, config.certificates) if config.certificates else None
         stored = stored or certificates.load(process)
         ipv6 = os.path.exists("/proc/net/if_inet6")
-        rendered = files.render(config, str(process.directory), stored.paths, stored.thumbprint, ipv6=ipv6)
+        paths = certificates.with_placeholders(process, stored, config.backends)
+        rendered = files.render(config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6)
         for name, text in rendered.files.items():
             process.write(name, text.encode())
         return config, rendered.generation, stored
