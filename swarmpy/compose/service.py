@@ -8,6 +8,7 @@ from swarmpy.compose import canary, dependencies, devices, routes
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, Scope, is_external, omit_empty, omit_none
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels import registry as service_labels
 from swarmpy.model.syntax import durations, grammar
 
@@ -294,7 +295,11 @@ def _restart_policy(restart: str, policy: Section | None) -> Json | None:
 
 
 def _implied_update(service: Section, deploy: Section) -> Section | None:
-    """A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update."""
+    """A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update. One
+    that serves a route is not.
+    """
+    if routes.label(service) or ROUTES_LABEL in (deploy.get("labels") or ()):
+        return None
     is_single = "Replicated" in _mode(deploy) and deploy.get("replicas", service.get("scale", 1)) == 1
     if is_single and service.get("restart") in ("no", "false") and "restart_policy" not in deploy:
         return Section(failure_action="continue")

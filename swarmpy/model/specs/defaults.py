@@ -13,7 +13,10 @@ Json = dict[str, Any]
 
 def service_with_defaults(spec: Json) -> Json:
     """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
-    order = service_view(compact_json(spec)).default_order
+    view = service_view(compact_json(spec))
+    order = view.default_order
+    # A client may send these back. An explicit rollback would also apply after a migration.
+    update_action = "pause" if view.may_write_alone else view.update.failure_action
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:
@@ -29,7 +32,7 @@ def service_with_defaults(spec: Json) -> Json:
     for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
         config = spec.setdefault(key, {"Parallelism": 1})
         config.setdefault("Parallelism", 0)
-        config.setdefault("FailureAction", "pause")
+        config.setdefault("FailureAction", update_action if key == "UpdateConfig" else "pause")
         config["Monitor"] = config.get("Monitor") or 5 * SECOND
         config.setdefault("MaxFailureRatio", 0)
         config["Order"] = config.get("Order") or order

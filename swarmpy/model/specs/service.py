@@ -60,12 +60,12 @@ class UpdateConfig(Spec, frozen=True):
     """Settings of a rolling update or rollback.
 
     If the object is present, only `monitor` gets a default (5 s): `parallelism` 0 means all tasks at once.
-    An empty `order` stands for the service's `default_order`.
+    An empty `order` or `failure_action` stands for the service's default.
     """
 
     parallelism: int = 0
     delay: Int64 = 0
-    failure_action: str = "pause"
+    failure_action: str = ""
     monitor: Int64 = 5 * SECOND
     max_failure_ratio: float = 0.0
     order: str = ""
@@ -133,16 +133,31 @@ class ServiceSpec(Spec, frozen=True):
     @property
     def update(self) -> UpdateConfig:
         """The effective update configuration (default: one task at a time)."""
-        return self._effective(self.update_config)
+        return self._effective(self.update_config, "rollback" if self.routes else "pause")
 
     @property
     def rollback(self) -> UpdateConfig:
         """The effective rollback configuration."""
-        return self._effective(self.rollback_config)
+        return self._effective(self.rollback_config, "pause")
 
-    def _effective(self, config: UpdateConfig | None) -> UpdateConfig:
+    def _effective(self, config: UpdateConfig | None, failure_action: str) -> UpdateConfig:
         config = config or UpdateConfig(parallelism=1)
-        return config if config.order else msgspec.structs.replace(config, order=self.default_order)
+        return msgspec.structs.replace(
+            config,
+            order=config.order or self.default_order,
+            failure_action=config.failure_action or failure_action,
+        )
+
+    @property
+    def sets_failure_action(self) -> bool:
+        """Whether the user chose what a failed update does."""
+        return bool(self.update_config and self.update_config.failure_action)
+
+    @property
+    def may_write_alone(self) -> bool:
+        """Whether its tasks write to a volume or bind mount, and never overlap in an update."""
+        mounts = self.task_template.container.mounts
+        return self.update.order == "stop-first" and any(one.source and not one.read_only for one in mounts)
 
     @property
     def default_order(self) -> str:

@@ -1,4 +1,7 @@
-"""Failure actions for updates and rollbacks: pause, continue or roll back, following Swarm's rules."""
+"""Failure actions for updates and rollbacks: pause, continue or roll back, following Swarm's rules.
+
+Unlike in Swarm, a service with routes rolls back by default, unless the new image may have migrated its data.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +9,16 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
-from swarmpy.model.objects import Service, UpdateStatus
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.dependencies.holds import note_rollback
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -20,6 +26,7 @@ UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
 MESSAGE_ROLLED_BACK = "update rolled back"
 """Begins the message of a rollback that a failure has started."""
+MESSAGE_MAY_HAVE_MIGRATED = "it was not rolled back, because the new image may have migrated the data in"
 
 
 def is_updating(service: Service) -> bool:
@@ -37,11 +44,7 @@ def apply_failure_action(
     failures are not attributed to the update.
     """
     status = service.update
-    if (
-        status is None
-        or status.state not in (UPDATING, ROLLBACK_STARTED)
-        or config.failure_action == "continue"
-    ):
+    if status is None:
         return EMPTY_PLAN
     # An update resumed after a pause starts over, so earlier failures do not count.
     failed = sorted(
@@ -50,16 +53,61 @@ def apply_failure_action(
     )  # fmt: skip
     if not failed or len(failed) / index.count_affected() <= config.max_failure_ratio:
         return EMPTY_PLAN
-    reason = f"due to failure or early termination of task {failed[0]}"
+    return fail_update(now, state, service, f"due to failure or early termination of task {failed[0]}")
+
+
+def fail_update(now: int, state: ClusterState, service: Service, reason: str) -> Plan:
+    """Apply the failure action to an update or rollback in progress. `reason` follows "update paused"."""
+    status = service.update
+    if status is None or not is_updating(service):
+        return EMPTY_PLAN
+    config = service.view.rollback if status.state == ROLLBACK_STARTED else service.view.update
+    if config.failure_action == "continue":
+        return EMPTY_PLAN
     if status.state == ROLLBACK_STARTED:
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}")
-    if config.failure_action == "rollback":
-        try:
-            rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}")
-            return Plan((Put(rolled_back, f"update rolled back: task {failed[0]} failed"),), now)
-        except ClusterError as error:
-            reason += f"; it cannot be rolled back: {error}"
-    return _pause(service, status, PAUSED, f"update paused {reason}")
+    if config.failure_action != "rollback":
+        return _pause(service, status, PAUSED, f"update paused {reason}")
+    if not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
+        reason += (
+            f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, run "
+            f"'{rollback_command(service)}'"
+        )
+        return _pause(service, status, PAUSED, f"update paused {reason}")
+    try:
+        rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}")
+    except ClusterError as error:
+        return _pause(service, status, PAUSED, f"update paused {reason}; it cannot be rolled back: {error}")
+    return Plan((Put(rolled_back, f"{MESSAGE_ROLLED_BACK} {reason}"),), now)
+
+
+def rollback_command(service: Service) -> str:
+    """Return the command that undoes the service's last update."""
+    stack = service.view.labels.get(STACK_LABEL)
+    return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
+
+
+def _migrated_mount(state: ClusterState, service: Service) -> str:
+    """Return a volume or bind mount on which a new image has run as the only writer, or ""."""
+    container = service.view.task_template.container
+    before = service_view(service.previous_spec or "{}").task_template.container
+    if not service.previous_spec or container.image == before.image:
+        return ""
+    for task in state.tasks_of(service.id):
+        if task.spec_version != service.spec_version or not _may_have_run(task):
+            continue
+        if names := exclusive_volumes(state, service, task):
+            return f"volume {min(names)}"
+        # The affinity of an upgraded cluster protects no volume, and none protects a bind mount.
+        if service.view.may_write_alone and has_one_replica(service):
+            mount = next(one for one in container.mounts if one.source and not one.read_only)
+            return mount.source if mount.type == "bind" else f"volume {mount.source}"
+    return ""
+
+
+def _may_have_run(task: Task) -> bool:
+    reached = task.status.state
+    return reached >= TaskState.STARTING and reached is not TaskState.REJECTED and not task.only_pulls
 
 
 def _pause(service: Service, status: UpdateStatus, state: str, message: str) -> Plan:

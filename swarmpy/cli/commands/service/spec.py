@@ -87,5 +87,6 @@ def _fill_defaults(spec: Spec, path: str, *, routed: bool) -> None:
     target = ensure_section(spec, parent_path)
     if target.get(name) is None:
         target[name] = dict(DEFAULTS[path])
-        if routed:  # its default order is not Docker's, and the managers choose it
+        if routed:  # these defaults are not Docker's, and the managers choose them
             target[name].pop("Order", None)
+            target[name].pop("FailureAction", None)
