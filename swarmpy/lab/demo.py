@@ -153,7 +153,7 @@ def _demo_https(lab: Lab, manager: str) -> None:
     variables.write_text(f"IMAGE=registry:5000/busybox\nDOMAIN={SITE}\n")
     files = ["-c", os.path.relpath(SAMPLES / "from-source/compose.yaml"), "--env-file", str(variables)]
     use_pebble(lab)
-    _run_and_print(lab, manager, "swarm", "update", "--acme-email", "ops@example.com")
+    _run_and_print(lab, manager, "swarm", "update", "--acme-agree")
     _run_and_print(lab, manager, "stack", "deploy", "--build", "--quiet", *files, "site")
     root.write_text(_curl(lab, "--cacert", str(ca.ca_file), ca.root_url))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -46,8 +47,13 @@ class Pebble:
         """Where Pebble serves the root of the certificates that it issues, which is new at each start."""
         return f"https://{self.name}:{self.management_port}/roots/0"
 
-    def prepare(self, lifetime: int = LIFETIME) -> dict[str, list[str]]:
-        """Write the configuration, and return the commands to run by component."""
+    def prepare(
+        self, lifetime: int = LIFETIME, bindings: Mapping[str, str] | None = None
+    ) -> dict[str, list[str]]:
+        """Write the configuration, and return the commands to run by component.
+
+        With `bindings`, HMAC keys by their ID, accounts need an external account binding.
+        """
         server, config = self.folder / "pebble-server.pem", self.folder / "pebble.json"
         if not server.exists():
             cert, key = pki.create_ca("swarmpy lab", time.time_ns())
@@ -61,6 +67,8 @@ class Pebble:
             "privateKey": str(server),
             "httpPort": self.http_port,
             "certificateValidityPeriod": lifetime,
+            "externalAccountBindingRequired": bool(bindings),
+            "externalAccountMACKeys": bindings or {},
         }
         config.write_text(json.dumps({"pebble": settings}))
         dns = f"{self.address}:{self.dns_port}"

@@ -522,6 +522,9 @@ class UpdateAcme(Command, frozen=True, kw_only=True, tag="update-acme"):
     ca_bundle: str | None = None
     dns_secret: str | None = None
     self_check: bool | None = None
+    agreed: bool | None = None
+    eab_kid: str | None = None
+    eab_key: str | None = None
     key: str
     thumbprint: str
 

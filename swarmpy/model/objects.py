@@ -82,7 +82,8 @@ class AcmeAccount(StrictStruct, frozen=True, kw_only=True):
     """The ACME settings and account. They are not in the spec, where Docker's clients would drop them."""
 
     email: str = ""
-    """No ACME server is contacted while this is empty."""
+    """The contact address. Giving one also accepts the CA's terms."""
+    agreed: bool = False
     directory: str
     ca_bundle: str = ""
     """The roots (PEM) that verify the ACME server; "" for those of the leader's host."""
@@ -93,6 +94,14 @@ class AcmeAccount(StrictStruct, frozen=True, kw_only=True):
     """Counts updates of the settings. Each ends the backoff of failed orders."""
     key: str = ""
     thumbprint: str = ""
+    eab_kid: str = ""
+    eab_key: str = ""
+    """The external account binding's HMAC key (base64url)."""
+
+    @property
+    def enabled(self) -> bool:
+        """Whether the CA's terms are accepted. No ACME server is contacted otherwise."""
+        return self.agreed or bool(self.email)
 
     def __repr__(self) -> str:
         return f"AcmeAccount(directory={self.directory!r})"

@@ -77,6 +77,7 @@ RELEASES = Feature("stack releases", 2)
 DISKS = Feature("disk thresholds and log defaults", 2)
 TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
+ACME_ACCOUNTS = Feature("--acme-agree and external account bindings", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 
 LABEL_FEATURES = {
@@ -173,6 +174,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
+        case commands.UpdateAcme() if command.agreed or command.eab_kid:
+            return [ACME_ACCOUNTS]
         case commands.RecordImage() | commands.RecordPlatforms():
             return [IMAGES if isinstance(command, commands.RecordImage) else PLATFORMS]
         case commands.HoldVolume() | commands.RecordVolume() | commands.MoveVolume():

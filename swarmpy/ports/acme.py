@@ -25,7 +25,10 @@ class AcmeError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class OrderStatus:
-    """What an order waits for: the client to `answer` or `finalize`, or the CA; or how it has ended."""
+    """What an order waits for: the client to `answer` or `finalize`, or the CA; or how it has ended.
+
+    Let's Encrypt does not show that it is validating, so the state stays `answer` for a while after one.
+    """
 
     state: Literal["answer", "wait", "finalize", "valid", "invalid"]
     challenge: str = ""
@@ -46,7 +49,10 @@ class Acme(Protocol):
         """Read an order. Changes nothing."""
 
     async def answer(self, account: AcmeAccount, challenge: str) -> None:
-        """Tell the CA to validate a challenge."""
+        """Tell the CA to validate a challenge. Each call may start a validation, whose failure is counted."""
+
+    async def abandon(self, account: AcmeAccount, order: str) -> None:
+        """Deactivate an order's authorization, so that the CA does not hand out the same order again."""
 
     async def finalize(self, account: AcmeAccount, order: str, request: str) -> None:
         """Send the CSR. Does nothing if the order was finalized already."""
@@ -54,8 +60,11 @@ class Acme(Protocol):
     async def renewal_time(self, account: AcmeAccount, chain: str) -> int:
         """Return a random time (ns) in the renewal window that the CA suggests, or 0 if it suggests none."""
 
-    async def self_check(self, account: AcmeAccount, host: str) -> None:
-        """Request a test token through `host` as HTTP-01 validation will, without contacting the CA."""
+    async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
+        """Request a test token through `host` as HTTP-01 validation will, without contacting the CA.
+
+        Return the addresses that did not answer, if others did.
+        """
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove the DNS-01 TXT record for `host`. Idempotent."""

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 
 import aiohttp
@@ -41,8 +41,13 @@ def listening(port: int) -> bool:
 
 @pytest.fixture(scope="module")
 def pebble(tmp_path_factory) -> Iterator[Pebble]:
+    with running_pebble(tmp_path_factory.mktemp("pebble")) as ca:
+        yield ca
+
+
+@contextmanager
+def running_pebble(folder, bindings=None) -> Iterator[Pebble]:
     require("pebble")
-    folder = tmp_path_factory.mktemp("pebble")
     with ExitStack() as stack:
         # Bound but not listening: with SO_REUSEADDR, a server can take the port and nothing else is given it.
         reserved = [stack.enter_context(socket.socket()) for _ in range(5)]
@@ -51,7 +56,7 @@ def pebble(tmp_path_factory) -> Iterator[Pebble]:
             one.bind((LOOPBACK, 0))
         ca = Pebble(folder, "localhost", LOOPBACK, LOOPBACK, *(one.getsockname()[1] for one in reserved))
         log = stack.enter_context((folder / "log").open("w"))
-        for command in ca.prepare().values():
+        for command in ca.prepare(bindings=bindings).values():
             process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
             stack.callback(process.kill)
         ports = (ca.port, ca.dns_port, ca.dns_management_port)
@@ -87,8 +92,13 @@ class Site:
 
     async def validate(self, host: str = HOST) -> tuple[str, OrderStatus]:
         order = await self.acme.place(self.account, host, "")
-        await self.acme.answer(self.account, (await self.settled(order)).challenge)
-        return order, await self.settled(order)
+        return order, await self.answer(order, await self.settled(order))
+
+    async def answer(self, order: str, status: OrderStatus, kind: str = "http-01") -> OrderStatus:
+        await self.acme.answer(self.account, status.challenge)
+        while (status := await self.settled(order, kind)).state == "answer":
+            await asyncio.sleep(0.05)
+        return status
 
 
 async def serve(app: web.Application, port: int, context: ssl.SSLContext | None = None) -> web.AppRunner:
@@ -153,6 +163,7 @@ def simulated(monkeypatch) -> Site:
     monkeypatch.setattr(fake, "LATENCY", 0)
     account, acme = new_account("https://ca.test/dir"), fake.SimAcme(time.time_ns)
     site = Site(acme, account, DnsProvider(provider="any", zones=("example.test",)), account.thumbprint)
+    acme.validation_time = 0
     acme.responders = dict.fromkeys((HOST, "localhost"), lambda: site.thumbprint)
     return site
 
@@ -195,9 +206,8 @@ async def test_a_wildcard_is_validated_by_its_dns_record(site, removed):
     status = await site.settled(order, "dns-01")
     for present in (True, True, False, False) if removed else (True, True):
         await site.acme.set_record(site.provider, host, status.record, present=present)
-    await site.acme.answer(site.account, status.challenge)
+    await site.answer(order, status, "dns-01")
     if not removed:
-        await site.settled(order, "dns-01")
         await site.acme.finalize(site.account, order, pki.signing_request(pki.new_key(), host))
     ended = await site.settled(order, "dns-01")
     assert (ended.state, ended.record) == ("invalid" if removed else "valid", status.record)
@@ -210,7 +220,30 @@ async def test_an_order_that_the_ca_has_forgotten_is_over(site):
     assert caught.value.final
 
 
+async def test_an_abandoned_order_is_invalid(site):
+    order = await site.acme.place(site.account, HOST, "")
+    await site.acme.abandon(site.account, order)
+    assert (await site.settled(order)).state == "invalid"
+
+
 # ---- the real client only
+
+
+@pytest.mark.pebble
+async def test_an_external_account_binding_is_needed_only_to_create_the_account(tmp_path):
+    key, wrong = pki.base64url(b"\xff" * 32), pki.base64url(b"x" * 32)
+    with running_pebble(tmp_path, {"kid": key}) as ca:
+        plain = replace(new_account(ca.directory, ca.ca_file.read_text()), email="", agreed=True)
+        for account in (
+            plain,
+            replace(plain, eab_kid="kid", eab_key=wrong),
+            replace(plain, eab_kid="x", eab_key=key),
+        ):
+            with pytest.raises(AcmeError, match="--acme-eab-kid"):
+                await AcmeClient().place(account, HOST, "")
+        order = await AcmeClient().place(replace(plain, eab_kid="kid", eab_key=key), HOST, "")
+        used_up = replace(plain, eab_kid="kid", eab_key=wrong)
+        assert (await AcmeClient().status(used_up, order, "http-01")).state == "answer"
 
 
 @pytest.mark.pebble
@@ -231,8 +264,9 @@ async def test_connection_errors_name_their_cause_and_keep_the_order(real, pebbl
 @pytest.mark.pebble
 async def test_a_new_email_keeps_the_account(real):
     order = await real.acme.place(real.account, HOST, "")
-    real.account = replace(real.account, email="new@example.test")
-    assert (await real.settled(order)).state == "answer"
+    for email in ("new@example.test", ""):
+        real.account = replace(real.account, email=email)
+        assert (await real.settled(order)).state == "answer"
 
 
 @pytest.mark.pebble
@@ -265,7 +299,7 @@ async def test_the_self_check_tolerates_a_node_that_is_down(real, monkeypatch):
     with pytest.raises(AcmeError, match=r"127.0.0.2, where port \d+ is closed \(Connection refused\)"):
         await real.acme.self_check(real.account, HOST)
     addresses.append(LOOPBACK)
-    await real.acme.self_check(real.account, HOST)
+    assert await real.acme.self_check(real.account, HOST) == ["127.0.0.2"]
 
 
 @pytest.mark.parametrize("ours", [True, False])

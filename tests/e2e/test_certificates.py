@@ -85,7 +85,7 @@ def enable_acme(cluster: Cluster, host: str = "shop.test") -> Path:
     for manager in cluster.managers:
         cluster.exec_on(manager, "sh", "-c", f"echo {address} {host} >> /etc/hosts")
     use_pebble(cluster.lab)
-    cluster.swarmpy("swarm", "update", "--acme-email", "ops@example.test", "--acme-self-check")
+    cluster.swarmpy("swarm", "update", "--acme-agree", "--acme-self-check")
     return root
 
 
@@ -112,15 +112,16 @@ def test_every_node_serves_acme_and_internal_certificates(cluster: Cluster) -> N
     assert (
         cluster.exec_on("w1", "grep", "-rq", "PRIVATE KEY", "/var/lib/swarmpy", check=False).returncode == 1
     )
-    cluster.swarmpy("swarm", "update", "--acme-email", "none")
+    cluster.swarmpy("swarm", "update", "--acme-agree=false")
     cluster.swarmpy("service", "rm", "shop")
     wait_until(lambda: not has_proxy(cluster, "w1"), 30, "the keys are gone with the proxy")
 
 
 @pytest.mark.full
 @pytest.mark.destructive
+@pytest.mark.timeout(600)
 def test_the_leader_dies_during_a_renewal_under_load(cluster: Cluster) -> None:
-    nodes.start_pebble(cluster.lab, cluster.lab.node("r1"), lifetime=120)
+    nodes.start_pebble(cluster.lab, cluster.lab.node("r1"), lifetime=240)
     root = enable_acme(cluster, RENEWED)
     cluster.create("shop", "--route", RENEWED, "--replicas", "2", "--constraint", "node.role==worker")
     cluster.wait_running("shop", 2, seconds=90)
@@ -132,12 +133,12 @@ def test_the_leader_dies_during_a_renewal_under_load(cluster: Cluster) -> None:
     command = nsenter_command(client, [sys.executable, "-c", LOAD, str(root), RENEWED, *addresses])
     issued, reads = (pebble_log(cluster).count(text) for text in ("Issued certificate", "POST /my-order/"))
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
-        wait_until(lambda: pebble_log(cluster).count("POST /my-order/") > reads, 120, "the renewal begins")
+        wait_until(lambda: pebble_log(cluster).count("POST /my-order/") > reads, 180, "the renewal begins")
         cluster.kill(leader, "node")
         for node in others:
             wait_until(
                 lambda on=node: served_serial(cluster, on, root, RENEWED) not in ("", first),
-                60,
+                110,  # the new leader may wait a minute for a validation
                 f"{node} renews",
             )
         result = json.loads(load.communicate()[0])

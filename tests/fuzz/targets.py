@@ -995,6 +995,10 @@ def acme_settings(text: str) -> None:
         with suppress(ValueError):
             acme.check_settings(*settings)
             assert all("!" <= char <= "~" for char in text)
+            acme.check_account(settings[1] or acme.DEFAULT_DIRECTORY, settings[0], None)
+    with suppress(ValueError):
+        acme.check_binding(text, text)
+        assert all("!" <= char <= "~" for char in text)
 
 
 @target(_joined('{"provider":"a","zones":["a.test"]', ',"options":{"k":', '"v"', "1", "}", "[", "\\ud800"))

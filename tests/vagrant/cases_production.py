@@ -107,7 +107,7 @@ def test_installer_and_init_on_the_first_machine(machines: VagrantLab, ca: Pebbl
     machines.follow("b1", "sudo swarmpy/deploy/install.sh")
     swarmpy(
         machines,
-        f"init --advertise-addr {BARE['b1']} --acme-email ops@example.com --underlay wireguard "
+        f"init --advertise-addr {BARE['b1']} --acme-agree --underlay wireguard "
         f"--acme-directory {ca.directory} --acme-ca-file {ca.ca_file.name} --dispatcher-heartbeat {HEARTBEAT_SECONDS}s",
     )
     assert machines.ssh("b1", "systemctl is-active haproxy", check=False) != "active"

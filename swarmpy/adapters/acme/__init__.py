@@ -41,6 +41,10 @@ class AcmeClient:
         """Tell the CA to validate a challenge."""
         await self._call(account, lambda session: session.answer(challenge))
 
+    async def abandon(self, account: AcmeAccount, order: str) -> None:
+        """Deactivate an order's authorization."""
+        await self._call(account, lambda session: session.abandon(order))
+
     async def finalize(self, account: AcmeAccount, order: str, request: str) -> None:
         """Send the CSR."""
         await self._call(account, lambda session: session.finalize(order, request))
@@ -49,9 +53,9 @@ class AcmeClient:
         """Return a time in the CA's suggested renewal window, or 0."""
         return await self._call(account, lambda session: session.renewal_time(chain))
 
-    async def self_check(self, account: AcmeAccount, host: str) -> None:
-        """Request a test token through `host`."""
-        await self_check.run(host, self._http_port, account.thumbprint)
+    async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
+        """Request a test token through `host`, and return the addresses that did not answer."""
+        return await self_check.run(host, self._http_port, account.thumbprint)
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove a TXT record. One at a time, because many providers rewrite the whole set."""

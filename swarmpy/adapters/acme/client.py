@@ -33,6 +33,8 @@ from swarmpy.ports.acme import AcmeError, ChallengeType, OrderStatus
 
 REQUEST_TIMEOUT = 30
 NONCE_ATTEMPTS = 5
+NOT_FOUND_DELAYS = (0.5, 1.5)
+"""Seconds before a read is repeated. Let's Encrypt reads from replicas, which may lag."""
 _ADVICE = {
     "dns": "check the name's DNS records",
     "connection": "check that the name points to this cluster and that port 80 is open",
@@ -40,7 +42,8 @@ _ADVICE = {
     "caa": "allow this CA in the name's CAA records",
     "rateLimited": "this is a rate limit of the CA",
     "rejectedIdentifier": "use tls=internal or a secret for a name that this CA does not sign",
-    "externalAccountRequired": "swarmpy has no external account binding: choose another --acme-directory",
+    "externalAccountRequired": "give the CA's credentials with --acme-eab-kid and --acme-eab-key-file",
+    "invalidContact": "run 'swarmpy swarm update --acme-agree --acme-email none', or give another",
 }
 _registering = threading.Lock()
 
@@ -123,16 +126,16 @@ class Session:
 
     def status(self, url: str, kind: ChallengeType) -> OrderStatus:
         """Read an order and its one authorization."""
-        order = messages.Order.from_json(self._post(url).json())
+        order = messages.Order.from_json(self._read(url).json())
         if order.status == messages.STATUS_VALID and kind == "http-01":
-            return OrderStatus("valid", chain=self._post(order.certificate).text)
-        authorization = messages.Authorization.from_json(self._post(order.authorizations[0]).json())
+            return OrderStatus("valid", chain=self._read(order.certificate).text)
+        authorization = messages.Authorization.from_json(self._read(order.authorizations[0]).json())
         offered = next((one for one in authorization.challenges if one.chall.typ == kind), None)
         record = ""
         if offered is not None and isinstance(offered.chall, challenges.DNS01) and self._network.key:
             record = offered.chall.validation(self._network.key)
         if order.status == messages.STATUS_VALID:
-            return OrderStatus("valid", record=record, chain=self._post(order.certificate).text)
+            return OrderStatus("valid", record=record, chain=self._read(order.certificate).text)
         if order.status == messages.STATUS_READY:
             return OrderStatus("finalize", record=record)
         if order.status not in (messages.STATUS_PENDING, messages.STATUS_PROCESSING):
@@ -144,15 +147,30 @@ class Session:
         if offered is None:
             return OrderStatus("invalid", error=f"the CA offers no {kind} challenge for this name")
         unanswered = offered.status == messages.STATUS_PENDING
-        return OrderStatus("answer" if unanswered else "wait", offered.uri, record)
+        reason = _describe(offered.error) if offered.error else ""
+        return OrderStatus("answer" if unanswered else "wait", offered.uri, record, error=reason)
 
     def answer(self, url: str) -> None:
         """Tell the CA to validate a challenge. The body is `{}` for every type."""
-        self._post(url, challenges.HTTP01Response())
+        try:
+            self._post(url, challenges.HTTP01Response())
+        except errors.ConflictError:
+            return  # it is being validated already
+        except messages.Error as error:
+            if error.code != "malformed":
+                raise
+            refusal = _refusal(_describe(error), self._network.last)
+            if self._read(url).json()["status"] == "pending":  # otherwise the order has the outcome
+                raise refusal from None
+
+    def abandon(self, url: str) -> None:
+        """Deactivate an order's authorization."""
+        order = messages.Order.from_json(self._read(url).json())
+        self._post(order.authorizations[0], messages.UpdateAuthorization(status=messages.STATUS_DEACTIVATED))
 
     def finalize(self, url: str, request: str) -> None:
         """Send the CSR if the order is ready for it."""
-        order = messages.Order.from_json(self._post(url).json())
+        order = messages.Order.from_json(self._read(url).json())
         if order.status == messages.STATUS_READY:
             try:
                 self._post(
@@ -169,6 +187,16 @@ class Session:
         moment, _ = client.ClientV2(self._directory, self._network).renewal_time(chain.encode())
         return int(moment.timestamp()) * SECOND if moment else 0
 
+    def _read(self, url: Any) -> requests.Response:
+        for delay in NOT_FOUND_DELAYS:
+            try:
+                return self._post(url)
+            except messages.Error:
+                if self._network.last is None or self._network.last.status_code != 404:
+                    raise
+            time.sleep(delay)
+        return self._post(url)
+
     def _post(self, url: Any, body: Any = None) -> requests.Response:
         if self._network.account is None:
             with _registering:
@@ -179,14 +207,40 @@ class Session:
 
     def _register(self) -> None:
         """Create the account, or find it by its key and update its address."""
-        wanted = messages.NewRegistration.from_data(email=self._account.email, terms_of_service_agreed=True)
-        reply = self._send(self._directory["newAccount"], wanted)
+        email = self._account.email or None
+        wanted = messages.NewRegistration.from_data(email=email, terms_of_service_agreed=True)
+        reply = (
+            self._bind(wanted) if self._account.eab_kid else self._send(self._directory["newAccount"], wanted)
+        )
         url = reply.headers["Location"]
         if tuple(reply.json().get("contact", wanted.contact)) != wanted.contact:
             self._use(url)
             self._send(url, messages.UpdateRegistration(contact=wanted.contact))
         self._urls.clear()
         self._urls[self._account] = url
+
+    def _bind(self, wanted: messages.NewRegistration) -> requests.Response:
+        """Find the account, or create it with the external account binding, which may be good for one use."""
+        url = self._directory["newAccount"]
+        try:
+            return self._send(url, messages.NewRegistration(only_return_existing=True))
+        except messages.Error as error:
+            if error.code != "accountDoesNotExist":
+                raise
+        account = self._account
+        public = JWKEC.load(account.key.encode()).public_key()
+        binding = messages.ExternalAccountBinding.from_data(
+            public, account.eab_kid, account.eab_key, self._directory
+        )
+        try:
+            return self._send(url, wanted.update(external_account_binding=binding))
+        except messages.Error as error:
+            if error.code not in ("unauthorized", "malformed"):
+                raise
+            message = (
+                f"the CA refuses the account: {error.detail}; check --acme-eab-kid and --acme-eab-key-file"
+            )
+            raise _refusal(message, self._network.last) from None
 
     def _use(self, url: str) -> None:
         self._network.account = messages.RegistrationResource(uri=url, body=messages.Registration())

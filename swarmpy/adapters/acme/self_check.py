@@ -20,10 +20,11 @@ class _OtherServerError(AcmeError):
     """An address answered, but not as this cluster does."""
 
 
-async def run(host: str, port: int, thumbprint: str) -> None:
+async def run(host: str, port: int, thumbprint: str) -> list[str]:
     """Raise AcmeError unless an address of `host` answers as this cluster, and none answers otherwise.
 
-    Addresses that do not answer are tolerated: a node may be down, and the leader may lack IPv6.
+    Return the addresses that do not answer. They are tolerated, because a node may be down, and the leader
+    may lack IPv6.
     """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -36,6 +37,7 @@ async def run(host: str, port: int, thumbprint: str) -> None:
     wrong = [result for result in results if isinstance(result, _OtherServerError)]
     if wrong or None not in results:
         raise next(filter(None, wrong or results))
+    return [address for address, error in zip(addresses, results, strict=True) if error]
 
 
 async def _request(host: str, address: str, port: int, thumbprint: str) -> AcmeError | None:

@@ -14,12 +14,15 @@ from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.objects import AcmeAccount
 
 
-class _Settings(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):
+class _Settings(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True, forbid_unknown_fields=True):
     email: str | None = None
     directory: str | None = None
     ca_bundle: str | None = msgspec.field(default=None, name="CABundle")
     dns_secret: str | None = msgspec.field(default=None, name="DNSSecret")
     self_check: bool | None = None
+    agreed: bool | None = None
+    eab_kid: str | None = msgspec.field(default=None, name="EABKeyID")
+    eab_key: str | None = msgspec.field(default=None, name="EABKey")
 
 
 class CertificatesApi:
@@ -37,11 +40,12 @@ class CertificatesApi:
         ]
 
     async def inspect(self, _request: web.Request) -> web.Response:
-        """Return the settings, without the account's key."""
+        """Return the settings, without the keys."""
         cluster = (await self._context.control().read_state()).cluster
         account = (cluster.acme if cluster else None) or AcmeAccount(directory=DEFAULT_DIRECTORY)
         settings = _Settings(**{name: getattr(account, name) for name in _Settings.__struct_fields__})
-        return render.json_response(msgspec.to_builtins(settings))
+        shown = msgspec.structs.replace(settings, agreed=account.enabled, eab_key=None)
+        return render.json_response(msgspec.to_builtins(shown))
 
     async def update(self, request: web.Request) -> web.Response:
         """Change the settings that the body contains."""

@@ -30,7 +30,7 @@ class CertificateFeed:
             account = state.cluster.acme if state.cluster else None
             current = m.RouteCertificates(
                 pems=_pems(state) if len(state.certificates) else {},
-                thumbprint=account.thumbprint if account and account.email else "",
+                thumbprint=account.thumbprint if account and account.enabled else "",
             )
             self._current = self._current if current == self._current else current
         return self._current

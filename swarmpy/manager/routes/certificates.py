@@ -2,14 +2,18 @@
 
 An order is counted in the cluster state before it is placed, and its URL and key are committed before its
 challenge is answered. A new leader therefore continues it, and the CA issues one certificate.
+
+A challenge is answered once. Let's Encrypt shows it as pending until the validation has ended, so whoever
+continues an order first waits for longer than a validation takes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
@@ -18,6 +22,7 @@ from swarmpy.model.commands import AnyCommand, CreateInternalCA, RecordCertifica
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import AcmeAccount, Certificate, InternalCA
 from swarmpy.model.specs import SECOND
+from swarmpy.model.specs.dns_provider import DnsProvider
 from swarmpy.pki import routes as pki
 from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.routes import certificates, orders
@@ -34,6 +39,9 @@ MAX_SLEEP = 600.0
 ERROR_PAUSE = 10.0
 POLL_DELAYS = (*[0.5] * 4, *[2.0] * 10, *[10.0] * 16)
 """Seconds between reads of an order. After the last, the order is left to the next attempt."""
+VALIDATION_DELAYS = (*[2.0] * 5, *[5.0] * 10)
+"""The same, while an earlier answer may still be being validated."""
+MAX_NAMED_ADDRESSES = 4
 _REMOTE = ("order", "continue", "ask")
 
 
@@ -98,7 +106,7 @@ class CertificateIssuer:
             case "order" if account:
                 await self._order(state, account, item)
             case "continue" if account:
-                await self._continue(state, account, item)
+                await self._continue(state, account, item, resumed=True)
             case "ask" if account:
                 with suppress(AcmeError):  # the last suggestion, or the usual time, stays in force
                     item = replace(item, suggested_renewal=await self._acme.renewal_time(account, item.chain))
@@ -123,12 +131,15 @@ class CertificateIssuer:
 
     async def _order(self, state: ClusterState, account: AcmeAccount, item: Certificate) -> None:
         """Place an order and complete it."""
+        dead: list[str] = []
         try:
             if account.self_check and certificates.dns_provider(state, item.host) is None:
-                await self._acme.self_check(account, item.host)
+                dead = await self._acme.self_check(account, item.host)
         except AcmeError as error:
             await self._record(orders.failed(self._clock.now(), state, item, str(error), check=True))
             return
+        if dead:
+            logger.warning("route's addresses do not answer: host=%s addresses=%s", item.host, ",".join(dead))
         async with self._counting:  # other jobs may have used up the account's limit since the plan
             now, current = self._clock.now(), self._store.state
             if certificates.account_of(current) != account or orders.allowed_time(now, current, item) > now:
@@ -140,13 +151,23 @@ class CertificateIssuer:
             await self._record_failure(state, item, error)
             return
         item = await self._record(replace(item, order=url, order_key=pki.new_key()))
-        await self._continue(state, account, item)
+        await self._continue(state, account, item, dead=dead)
 
-    async def _continue(self, state: ClusterState, account: AcmeAccount, item: Certificate) -> None:
+    async def _continue(
+        self,
+        state: ClusterState,
+        account: AcmeAccount,
+        item: Certificate,
+        *,
+        resumed: bool = False,
+        dead: Sequence[str] = (),
+    ) -> None:
+        """Complete the open order. `dead` are the addresses that did not answer the self-check."""
+        order = _OpenOrder(self._acme, account, item, certificates.dns_provider(state, item.host))
         try:
-            status = await self._complete(state, account, item)
+            status = await order.complete(resumed=resumed)
             if status.state == "invalid":
-                raise AcmeError(status.error, final=True)
+                raise AcmeError(_dead_addresses(dead) + status.error, final=True)
             bundle = pki.read_bundle(f"{status.chain}\n{item.order_key}".encode(), item.host)
         except CertificateError as error:  # not final: more orders would only use up the weekly limit
             await self._record_failure(state, item, AcmeError(f"the CA's reply {error}"))
@@ -154,29 +175,6 @@ class CertificateIssuer:
             await self._record_failure(state, item, error)
         else:
             await self._record_issued(item, bundle)
-
-    async def _complete(self, state: ClusterState, account: AcmeAccount, item: Certificate) -> OrderStatus:
-        """Do what the order waits for, until it is valid or invalid. Raises AcmeError."""
-        provider, record = certificates.dns_provider(state, item.host), ""
-        for delay in POLL_DELAYS:
-            status = await self._acme.status(account, item.order, "dns-01" if provider else "http-01")
-            record = status.record or record
-            if status.state == "answer":
-                if provider is not None:
-                    await self._acme.set_record(provider, item.host, record, present=True)
-                    await asyncio.sleep(provider.propagation_seconds)
-                await self._acme.answer(account, status.challenge)
-            elif status.state == "finalize":
-                await self._acme.finalize(account, item.order, pki.signing_request(item.order_key, item.host))
-            elif status.state != "wait":
-                if provider is not None and record:
-                    try:
-                        await self._acme.set_record(provider, item.host, record, present=False)
-                    except AcmeError as error:
-                        logger.warning("DNS-01 record not removed: host=%s error=%s", item.host, error)
-                return status
-            await asyncio.sleep(delay)
-        raise AcmeError("the CA has not completed the order yet")
 
     async def _record_issued(self, item: Certificate, bundle: pki.Bundle) -> None:
         period = bundle.not_before, bundle.not_after
@@ -190,3 +188,83 @@ class CertificateIssuer:
         """Commit the certificate and return it with its new version. Raises ClusterError."""
         await self._submit(RecordCertificate(certificate=item))
         return self._store.state.certificates.rows[item.id]
+
+
+@dataclass(slots=True)
+class _OpenOrder:
+    """One attempt to bring an order to its end. With a `provider`, the challenge is DNS-01."""
+
+    acme: Acme
+    account: AcmeAccount
+    item: Certificate
+    provider: DnsProvider | None
+    record: str = ""
+    """The TXT value, once the CA has shown it."""
+
+    async def complete(self, *, resumed: bool) -> OrderStatus:
+        """Return the order once it is valid or invalid, and remove its TXT record. Raises AcmeError."""
+        try:
+            status = await self._advance(resumed=resumed)
+        except AcmeError as error:
+            if error.final:
+                await self._remove_record()
+            raise
+        await self._remove_record()
+        return status
+
+    async def _advance(self, *, resumed: bool) -> OrderStatus:
+        status = await self._read()
+        for delay in VALIDATION_DELAYS if resumed else ():
+            if status.state != "answer":
+                break
+            await asyncio.sleep(delay)
+            status = await self._read()
+        answered = False
+        for delay in POLL_DELAYS:
+            if status.state in ("valid", "invalid"):
+                return status
+            if status.state == "answer" and not answered:
+                await self._answer(status.challenge)
+                answered = True
+            elif status.state == "finalize":
+                request = pki.signing_request(self.item.order_key, self.item.host)
+                await self.acme.finalize(self.account, self.item.order, request)
+            await asyncio.sleep(delay)
+            status = await self._read()
+        if status.state in ("valid", "invalid"):
+            return status
+        if status.state != "answer":
+            raise AcmeError(status.error or "the CA has not completed the order yet")
+        await self.acme.abandon(self.account, self.item.order)
+        return OrderStatus("invalid", error=status.error or "the CA did not finish validating the name")
+
+    async def _read(self) -> OrderStatus:
+        status = await self.acme.status(
+            self.account, self.item.order, "dns-01" if self.provider else "http-01"
+        )
+        self.record = status.record or self.record
+        return status
+
+    async def _answer(self, challenge: str) -> None:
+        if self.provider is not None:
+            await self.acme.set_record(self.provider, self.item.host, self.record, present=True)
+            await asyncio.sleep(self.provider.propagation_seconds)
+        await self.acme.answer(self.account, challenge)
+
+    async def _remove_record(self) -> None:
+        if self.provider is not None and self.record:
+            try:
+                await self.acme.set_record(self.provider, self.item.host, self.record, present=False)
+            except AcmeError as error:
+                logger.warning("DNS-01 record not removed: host=%s error=%s", self.item.host, error)
+
+
+def _dead_addresses(addresses: Sequence[str]) -> str:
+    """Return the start of an error message. Let's Encrypt tries only one address of each IP version."""
+    if not addresses:
+        return ""
+    named = ", ".join(addresses[:MAX_NAMED_ADDRESSES])
+    return (
+        f"the leader got no answer from {named}, and the CA may try just one address: "
+        "remove those that are down from DNS; "
+    )

@@ -43,22 +43,30 @@ def admit(state: ClusterState, command: c.CertificateCommand) -> tuple[list[Chan
 
 
 def _account(state: ClusterState, cluster: Cluster, command: c.UpdateAcme) -> AcmeAccount:
-    try:
-        acme.check_settings(command.email, command.directory, command.ca_bundle)
-    except ValueError as error:
-        raise InvalidArgument(str(error)) from None
+    """Return the account with the command's settings."""
     if command.dns_secret:
         if (secret := state.named(SECRET, command.dns_secret)) is None:
             raise InvalidArgument(f"secret {command.dns_secret} not found: create it first")
         _check_provider(secret)
-    account = cluster.acme or AcmeAccount(directory="", key=command.key, thumbprint=command.thumbprint)
-    names = ("email", "directory", "ca_bundle", "dns_secret", "self_check")
+    old = cluster.acme or AcmeAccount(directory="", key=command.key, thumbprint=command.thumbprint)
+    names = ("email", "agreed", "directory", "ca_bundle", "dns_secret", "self_check")
+    account = replace(old, **{name: value for name in names if (value := getattr(command, name)) is not None})
     account = replace(
-        account, **{name: value for name in names if (value := getattr(command, name)) is not None}
+        account, directory=account.directory or acme.DEFAULT_DIRECTORY, revision=old.revision + 1
     )
-    return replace(
-        account, directory=account.directory or acme.DEFAULT_DIRECTORY, revision=account.revision + 1
-    )
+    if command.agreed is False:
+        account = replace(account, email=command.email or "")
+    moved = account.directory != old.directory  # a binding is valid at one CA
+    if moved or command.eab_key is not None or command.eab_kid not in (None, old.eab_kid):
+        account = replace(account, eab_kid=command.eab_kid or "", eab_key=command.eab_key or "")
+    try:
+        acme.check_settings(command.email, command.directory, command.ca_bundle)
+        acme.check_binding(account.eab_kid, account.eab_key)
+        if command.email or moved:
+            acme.check_account(account.directory, account.email, command.agreed)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    return account
 
 
 def check_routes(state: ClusterState, changes: list[Change]) -> None:

@@ -11,13 +11,15 @@ from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.snapshot import ClusterState
 
-NO_EMAIL = "no ACME account: run 'swarmpy swarm update --acme-email ADDRESS', or use tls=internal"
+NO_ACCOUNT = (
+    "no ACME account: accept the CA's terms with 'swarmpy swarm update --acme-agree', or use tls=internal"
+)
 
 
 def account_of(state: ClusterState) -> AcmeAccount | None:
     """Return the ACME account, or None if no ACME server may be contacted."""
     account = state.cluster.acme if state.cluster else None
-    return account if account is not None and account.email else None
+    return account if account is not None and account.enabled else None
 
 
 def is_acme(item: Certificate) -> bool:
@@ -78,7 +80,7 @@ def obstacle(state: ClusterState, item: Certificate) -> str:
     if item.issuer != AUTO and not is_acme(item):
         return ""
     if account_of(state) is None:
-        return NO_EMAIL
+        return NO_ACCOUNT
     if item.host.startswith("*") and dns_provider(state, item.host) is None:
         return "a wildcard needs DNS-01: list its zone in the secret of 'swarm update --acme-dns-secret'"
     return ""

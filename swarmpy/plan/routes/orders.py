@@ -25,7 +25,11 @@ ACCOUNT_ORDERS, ACCOUNT_WINDOW = 250, 3 * HOUR
 MIN_RENEWAL_GAP = 7 * DAY // 4
 """Holds even if the leader's clock or the CA's renewal information says that a new certificate is due."""
 SUGGESTION_INTERVAL = 12 * HOUR
-MAX_CHECK_DELAY, MAX_ORDER_DELAY, MAX_RETRY_AFTER = 5 * MINUTE, DAY, 8 * DAY
+MAX_CHECK_DELAY, MAX_RETRY_AFTER = 5 * MINUTE, 8 * DAY
+ORDER_DELAYS = ((1, MINUTE), (2, 4 * MINUTE), (3, 16 * MINUTE), (27, HOUR), (147, 6 * HOUR))
+"""The delay after up to so many failed orders; after more, it is a day. Validation can fail by chance, as
+when one of a name's addresses is down. But Let's Encrypt pauses a name that fails more than daily for long.
+"""
 UNCHECKED_DELAY = 10 * SECOND
 """How long proxies get to start before a first order without the self-check."""
 MAX_ERROR_LENGTH = 600
@@ -124,7 +128,7 @@ def _retry_time(now: int, state: ClusterState, item: Certificate) -> int:
     if failure.checks:
         delay = min(SECOND << min(failure.checks, 10), MAX_CHECK_DELAY)
     else:
-        delay = min(MINUTE << 2 * min(failure.orders - 1, 10), MAX_ORDER_DELAY)
+        delay = next((delay for count, delay in ORDER_DELAYS if failure.orders <= count), DAY)
     at = failure.at + delay
     if item.not_after > failure.at:  # try a few more times before a short-lived certificate expires
         at = min(at, failure.at + max((item.not_after - failure.at) // 4, HOUR))

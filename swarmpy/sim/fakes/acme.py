@@ -26,6 +26,9 @@ class SimOrder:
     replaces: str
     state: str = "answer"
     chain: str = ""
+    answers: int = 0
+    outcome: tuple[int, str] | None = None
+    """When the validation ends, and the state after it. As at Let's Encrypt, nothing shows it before."""
 
 
 class SimAcme:
@@ -39,6 +42,8 @@ class SimAcme:
         self.records: set[tuple[str, str]] = set()
         """The DNS-01 records, as (host, value)."""
         self.lifetime = 90 * 24 * 3600 * SECOND
+        self.validation_time = 3 * SECOND
+        self.dead_addresses: list[str] = []
         self.suggested_renewal = 0
         self.outage: AcmeError | None = None
         """The error with which the CA refuses every request."""
@@ -74,11 +79,19 @@ class SimAcme:
         """Validate a challenge."""
         await self._receive()
         order, _, kind = challenge.partition("#")
-        if (item := self._find(order)).state == "answer":
+        item = self._find(order)
+        item.answers += 1
+        if item.state == "answer" and item.outcome is None:
             recorded = (item.host, _record(account, order)) in self.records
             passed = recorded if kind == "dns-01" else self._responds(account, item.host)
-            item.state = "finalize" if passed else "invalid"
+            item.outcome = self._now() + self.validation_time, "finalize" if passed else "invalid"
         await self._reply("answer")
+
+    async def abandon(self, account: AcmeAccount, order: str) -> None:
+        """Make the order invalid."""
+        await self._receive()
+        self._find(order).state = "invalid"
+        await self._reply("abandon")
 
     async def finalize(self, account: AcmeAccount, order: str, request: str) -> None:
         """Issue the certificate."""
@@ -93,11 +106,12 @@ class SimAcme:
         await self._receive()
         return self.suggested_renewal
 
-    async def self_check(self, account: AcmeAccount, host: str) -> None:
+    async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
         """Check the name's responder."""
         await asyncio.sleep(LATENCY)
         if not self._responds(account, host):
             raise AcmeError(f"{host} does not point to this cluster")
+        return self.dead_addresses
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Change `records`."""
@@ -112,7 +126,10 @@ class SimAcme:
         number = url.rpartition("/")[2]
         if not number.isdigit() or int(number) >= len(self.orders):
             raise AcmeError("the CA has no such order", final=True)
-        return self.orders[int(number)]
+        item = self.orders[int(number)]
+        if item.state == "answer" and item.outcome is not None and item.outcome[0] <= self._now():
+            item.state = item.outcome[1]
+        return item
 
     async def _receive(self) -> None:
         await asyncio.sleep(LATENCY)

@@ -16,16 +16,16 @@ PATH = "/swarmpy/v1/acme"
 
 async def test_settings_and_the_root_are_shown_but_no_key(rig: Rig) -> None:
     state = rig.control.current
-    rig.control.evolve([Put(replace(state.cluster, feature_level=2))])
+    rig.control.evolve([Put(replace(state.cluster, feature_level=3))])
     assert (await rig.call("GET", "/swarmpy/v1/internal-ca"))[0] == 404
     await rig.control.submit(CreateInternalCA(authority=InternalCA("root", "PRIVATE KEY")))
-    settings = {"Email": "ops@example.test", "Directory": "https://ca.test/dir"}
-    assert (await rig.call("POST", PATH, settings))[0] == 200
+    settings = {"Email": "ops@example.test", "Directory": "https://ca.test/dir", "EABKeyID": "kid"}
+    assert (await rig.call("POST", PATH, {**settings, "EABKey": "k" * 43}))[0] == 200
     for bad in ({"Email": "ops"}, {"Email": 1}, {"Key": "x"}, {"DNSSecret": "nosuch"}):
         assert (await rig.call("POST", PATH, bad))[0] == 400
     assert await rig.call("GET", PATH) == (
         200,
-        {**settings, "CABundle": "", "DNSSecret": "", "SelfCheck": True},
+        {**settings, "CABundle": "", "DNSSecret": "", "SelfCheck": True, "Agreed": True},
     )
     assert await rig.call("GET", "/swarmpy/v1/internal-ca") == (200, {"Certificate": "root"})
     for path in ("/swarm", "/info", "/swarmpy/v1/summary", "/swarmpy/v1/status"):
@@ -42,7 +42,7 @@ async def test_routes_are_listed_with_what_keeps_their_certificate_from_being_or
     secure, plain = reply["routes"]
     assert (status, secure["url"], plain["url"]) == (200, "https://a.test", "http://b.test/x")
     assert (secure["tasks"], plain["certificate"]["state"]) == ({"serving": 0, "desired": 1}, "off")
-    assert (secure["certificate"]["state"], "--acme-email" in secure["certificate"]["error"]) == (
+    assert (secure["certificate"]["state"], "--acme-agree" in secure["certificate"]["error"]) == (
         "failed",
         True,
     )

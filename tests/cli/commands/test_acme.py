@@ -33,6 +33,18 @@ def test_the_settings_are_sent_in_one_request(daemon: FakeDaemon, swarmpy: Run, 
     assert not daemon.sent("POST", "/swarm/update")
 
 
+def test_agreement_and_a_binding(daemon: FakeDaemon, swarmpy: Run, tmp_path) -> None:
+    (tmp_path / "key").write_text("k" * 43 + "\r\n")
+    flags = ("--acme-agree", "--acme-eab-kid=kid", f"--acme-eab-key-file={tmp_path}/key")
+    assert swarmpy("swarm", "update", *flags).code == 0
+    assert daemon.sent("POST", PATH)[0]["body"] == {"Agreed": True, "EABKeyID": "kid", "EABKey": "k" * 43}
+
+
+def test_init_refuses_a_contact_that_lets_encrypt_would(daemon: FakeDaemon, swarmpy: Run) -> None:
+    done = swarmpy("init", "--acme-email=ops@example.com")
+    assert (done.code, "--acme-agree" in done.err, daemon.sent("POST", ".*")) == (1, True, [])
+
+
 def test_none_removes_a_setting(daemon: FakeDaemon, swarmpy: Run) -> None:
     assert swarmpy("swarm", "update", "--acme-email=none", "--acme-ca-file=none").code == 0
     assert daemon.sent("POST", PATH)[0]["body"] == {"Email": "", "CABundle": ""}
@@ -42,6 +54,7 @@ def test_none_removes_a_setting(daemon: FakeDaemon, swarmpy: Run) -> None:
     ("flag", "message"),
     [
         ("--acme-email=ops", "give one address"),
+        ("--acme-eab-kid=kid", "two parts"),
         ("--acme-directory=", "is empty"),
         ("--acme-directory=http://ca.test/dir", "https://"),
         ("--acme-ca-file=/nonexistent.pem", "cannot read"),

@@ -127,13 +127,20 @@ def test_the_cas_suggestion_is_followed_within_bounds(suggested, age):
     assert cluster.next_order() == START + age
 
 
-def test_failures_back_off_to_a_day_and_self_checks_to_five_minutes():
-    for check, expected in ((False, [1, 4, 16, 64, 256, 1024, 1440, 1440]), (True, [5, 5])):
-        cluster, times = Routed(), []
-        for _ in range(11 if check else 9):
-            times.append(cluster.next_order())
-            cluster.fail(check=check)
-        assert [(b - a) / MINUTE for a, b in pairwise(times)][-len(expected) :] == expected
+def retry_minutes(count, **how):
+    cluster, times = Routed(), []
+    for _ in range(count + 1):
+        times.append(cluster.next_order())
+        cluster.fail(**how)
+    return [(b - a) / MINUTE for a, b in pairwise(times)]
+
+
+def test_orders_are_retried_hourly_for_a_day_and_daily_only_after_a_month():
+    assert retry_minutes(149) == [1, 4, 16, *[60] * 24, *[360] * 120, 1440, 1440]
+
+
+def test_self_checks_back_off_to_five_minutes():
+    assert retry_minutes(10, check=True)[-2:] == [5, 5]
 
 
 def test_new_settings_end_the_backoff_but_not_the_cas_retry_after():
@@ -211,7 +218,7 @@ def test_another_directory_orders_again_and_the_old_certificate_serves_meanwhile
 
 
 def test_status_gives_the_cause_and_the_next_attempt():
-    assert "--acme-email" in Routed(email="").status().error
+    assert "--acme-agree" in Routed(email="").status().error
     assert "--acme-dns-secret" in Routed("*.example.test").status().error
     assert Routed(f"{HOST},tls=off").status().state == "off"
     cluster = Routed()
@@ -253,12 +260,35 @@ def test_settings_change_one_by_one_and_survive_a_spec_without_labels():
         ({"ca_bundle": "text"}, "PEM certificate"),
         ({"ca_bundle": own().decode()}, "private key"),
         ({"dns_secret": "nosuch"}, "not found"),
+        ({"email": "ops@Example.org", "directory": ""}, "public CAs refuse"),
+        ({"directory": "https://acme.zerossl.com/v2/DV90"}, "public CAs refuse"),
+        ({"agreed": False}, "declines"),
+        ({"eab_kid": "kid"}, "two parts"),
+        ({"eab_key": "not base64url, but long", "eab_kid": "kid"}, "base64url"),
     ],
     ids=lambda value: value if isinstance(value, str) else next(iter(value)),
 )
 def test_invalid_settings(settings, message):
     with pytest.raises(InvalidArgument, match=message):
-        Routed(**settings)
+        Routed(level=3, **settings)
+
+
+def test_agreeing_alone_turns_certificates_on_once_all_managers_know_it():
+    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.4\.0"):
+        Routed(email=None, agreed=True)
+    cluster = Routed(level=3, email=None, agreed=True)
+    assert (cluster.next_order(), CertificateFeed().current(cluster.state).thumbprint) == (START, "thumb")
+    cluster.configure(email="ops@example.test")
+    cluster.configure(agreed=False)
+    assert certificates.account_of(cluster.state) is None
+
+
+def test_a_binding_stays_with_its_ca():
+    cluster = Routed(level=3, eab_kid="kid", eab_key="k" * 43)
+    cluster.configure(directory=DIRECTORY, eab_kid="kid")
+    assert cluster.state.cluster.acme.eab_key
+    cluster.configure(directory="https://other.test/dir")
+    assert (cluster.state.cluster.acme.eab_kid, cluster.state.cluster.acme.eab_key) == ("", "")
 
 
 def test_certificates_need_level_2_and_the_current_version():

@@ -87,7 +87,7 @@ def test_a_new_leader_completes_the_order(method):
         killed = cluster.kill_leader_after(method)
         await cluster.route(f"{host},port=80")
         await killed
-        await cluster.until(lambda: cluster.pem(host), 60)
+        await cluster.until(lambda: cluster.pem(host), 120)
         await asyncio.sleep(20)
         # An order whose URL was lost with the leader is never validated.
         lost = ["answer"] if method == "place" else []
@@ -96,6 +96,7 @@ def test_a_new_leader_completes_the_order(method):
         [stored] = (await cluster.state()).certificates
         assert (len(stored.ordered_at), stored.order, stored.failure) == (len(cluster.ca.orders), "", None)
         assert not cluster.ca.records
+        assert cluster.ca.orders[-1].answers == 1
 
     cluster.run(scenario)
 

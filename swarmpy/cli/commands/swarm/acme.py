@@ -14,11 +14,14 @@ _FIELDS = {
     "acme-directory": "Directory",
     "acme-ca-file": "CABundle",
     "acme-dns-secret": "DNSSecret",
+    "acme-eab-kid": "EABKeyID",
+    "acme-eab-key-file": "EABKey",
 }
-FLAG_NAMES = frozenset({*_FIELDS, "acme-self-check"})
+_SWITCHES = {"acme-self-check": "SelfCheck", "acme-agree": "Agreed"}
+FLAG_NAMES = frozenset({*_FIELDS, *_SWITCHES})
 
 
-def read_settings(parsed: ParsedArgs) -> dict[str, str | bool]:
+def read_settings(parsed: ParsedArgs, *, new_cluster: bool = False) -> dict[str, str | bool]:
     """Return the request body for the flags that were given. Raises CommandError."""
     given = {field: parsed.get_str(flag) for flag, field in _FIELDS.items() if parsed.has(flag)}
     for flag, field in _FIELDS.items():
@@ -26,14 +29,23 @@ def read_settings(parsed: ParsedArgs) -> dict[str, str | bool]:
             raise CommandError(f'--{flag} is empty: give a value, or "none" to remove the setting')
     texts = {field: "" if value == "none" else value for field, value in given.items()}
     if path := texts.get("CABundle"):
-        try:
-            with Path(path).open(encoding="ascii", errors="ignore") as file:
-                texts["CABundle"] = file.read(acme.MAX_BUNDLE_BYTES + 1) or "\n"
-        except OSError as error:
-            raise CommandError(f"cannot read --acme-ca-file {path}: {error.strerror}") from None
+        texts["CABundle"] = _read("acme-ca-file", path) or "\n"
+    if path := texts.get("EABKey"):
+        texts["EABKey"] = _read("acme-eab-key-file", path).strip() or "\n"
+    switches = {field: parsed.get_bool(flag) for flag, field in _SWITCHES.items() if parsed.has(flag)}
     try:
         acme.check_settings(texts.get("Email"), texts.get("Directory"), texts.get("CABundle"))
+        acme.check_binding(texts.get("EABKeyID"), texts.get("EABKey"))
+        directory = texts.get("Directory") or (acme.DEFAULT_DIRECTORY if new_cluster else "")
+        acme.check_account(directory, texts.get("Email"), switches.get("Agreed"))
     except ValueError as error:
         raise CommandError(str(error)) from None
-    check = {"SelfCheck": parsed.get_bool("acme-self-check")} if parsed.has("acme-self-check") else {}
-    return {**texts, **check}
+    return {**texts, **switches}
+
+
+def _read(flag: str, path: str) -> str:
+    try:
+        with Path(path).open(encoding="ascii", errors="ignore") as file:
+            return file.read(acme.MAX_BUNDLE_BYTES + 1)
+    except OSError as error:
+        raise CommandError(f"cannot read --{flag} {path}: {error.strerror}") from None

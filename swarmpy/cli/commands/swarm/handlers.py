@@ -65,7 +65,8 @@ def report_interrupted(action: str) -> int:
 
 def init(parsed: ParsedArgs) -> int:
     """Create a cluster."""
-    availability, acme_settings = _availability(parsed), acme.read_settings(parsed)
+    availability = _availability(parsed)
+    acme_settings = acme.read_settings(parsed, new_cluster=True)
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)

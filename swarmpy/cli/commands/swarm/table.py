@@ -77,11 +77,13 @@ SPEC_FLAGS = (
 )
 ACME_FLAGS = (
     Flag(
-        "acme-email",
-        STRING,
-        "Order certificates for routes with this contact address, and accept the CA's terms; "
-        '"none" stops that (swarmpy extension)',
+        "acme-agree",
+        BOOL,
+        "Accept the ACME CA's terms, and order certificates for routes (swarmpy extension)",
     ),
+    Flag("acme-email", STRING, "Contact address for the ACME CA; also accepts its terms (swarmpy extension)"),
+    Flag("acme-eab-kid", STRING, "Key ID of the ACME CA's external account binding (swarmpy extension)"),
+    Flag("acme-eab-key-file", STRING, "File with the HMAC key of that binding (swarmpy extension)"),
     Flag("acme-directory", STRING, "URL of an ACME CA other than Let's Encrypt (swarmpy extension)"),
     Flag("acme-ca-file", STRING, "PEM file with the root that verifies the ACME server (swarmpy extension)"),
     Flag(
