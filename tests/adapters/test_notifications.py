@@ -11,7 +11,7 @@ import requests
 from swarmpy.adapters.notifications import child
 from swarmpy.adapters.notifications.messenger import CHILD, AppriseMessenger
 from swarmpy.model.objects import Notification
-from swarmpy.plan.notifications.messages import plain
+from swarmpy.plan.notifications.messages import MAX_BODY, MAX_TITLE, plain
 from swarmpy.ports.notifications import NotificationError
 from swarmpy.sim.fakes.notifications import SimMessenger
 from tests.webhook import TOKEN, Webhook, serving
@@ -26,6 +26,19 @@ NAME = "<b>x</b> *a_b* [c](//d) @here <!channel>"
 def hook():
     with serving(Webhook("127.0.0.1")) as server:
         yield server
+
+
+@pytest.fixture
+def redirected(hook, monkeypatch):
+    """Requests for services with a fixed address go to the local receiver."""
+    monkeypatch.setenv("https_proxy", f"http://{hook.address}")  # for any that is missed below
+    original = requests.Session.request
+    monkeypatch.setattr(
+        requests.Session,
+        "request",
+        lambda self, method, url, **more: original(self, method, f"http://{hook.address}/", **more),
+    )
+    return hook
 
 
 @pytest.mark.parametrize("kind", [AppriseMessenger, SimMessenger])
@@ -100,15 +113,8 @@ def test_nothing_is_sent_for_a_daemon_that_has_stopped(hook):
         ("ntfy://{}/topic?mode=private", []),
     ],
 )
-def test_names_stay_text(url, forbidden, hook, monkeypatch):
-    """Requests for services with a fixed address go to the local receiver."""
-    monkeypatch.setenv("https_proxy", f"http://{hook.address}")  # for any that is missed below
-    original = requests.Session.request
-    monkeypatch.setattr(
-        requests.Session,
-        "request",
-        lambda self, method, url, **more: original(self, method, f"http://{hook.address}/", **more),
-    )
+def test_names_stay_text(url, forbidden, redirected):
+    hook = redirected
     send(url.format(hook.address), NAME)
     [message] = hook.messages
     if url.startswith("json"):
@@ -116,3 +122,51 @@ def test_names_stay_text(url, forbidden, hook, monkeypatch):
     sent = repr(message).replace("'", '"').replace("True", "true")
     assert "channel" in sent
     assert not [text for text in (*forbidden, "@here", "<!channel", "](") if text in sent], sent
+
+
+ORIGIN = "swarmpy cluster 3vdz2zd1uh92, 2026-12-26 15:40:12 UTC"
+
+
+def longest(text):
+    return (text * MAX_TITLE)[:MAX_TITLE], f"{(text * MAX_BODY)[:MAX_BODY]}\n{ORIGIN}"
+
+
+@pytest.mark.parametrize(
+    ("url", "field", "limit"),
+    [
+        (f"discord://{'1' * 24}/{'a' * 64}", "content", 2000),
+        ("mmost://{}/token", "text", 4000),
+        ("tgram://123456789:abcdefg_hijklmnop/12345", "text", 4096),
+    ],
+)
+@pytest.mark.parametrize("text", ["_*", "<&", "\N{FIRE}"])
+def test_the_longest_message_fits_after_escaping_and_names_its_cluster(url, field, limit, text, redirected):
+    title, body = longest(text)
+    request = {"title": title, "body": body, "level": "failure", "parent": os.getppid()}
+    child.serve({"url": url.format(redirected.address), **request})
+    [message] = redirected.messages
+    assert len(message[field].encode("utf-16-le")) // 2 <= limit
+    assert message[field].endswith("UTC")
+
+
+def test_a_fitted_message_is_within_the_limits_of_every_service():
+    """Apprise has to cut nothing. Services whose limits depend on the URL get no instance here."""
+    from apprise import NotifyBase
+    from apprise.conversion import convert_between
+    from apprise.manager_plugins import NotificationManager
+
+    checked = 0
+    for plugin in NotificationManager().plugins():
+        names = ("body_maxlen", "title_maxlen", "overflow_amalgamate_title", "notify_format", "service_name")
+        limits = {name: getattr(plugin, name) for name in names}
+        if any(isinstance(value, property) for value in limits.values()):
+            continue
+        target = type("Target", (NotifyBase,), limits)()
+        form = "markdown" if child._needs_escaping(target) else target.resolve_format("text")
+        title, body = (convert_between("text", form, part) for part in child.fit(target, *longest("a_<")))
+        if target.title_maxlen <= 0:
+            title, body = "", f"<b>{title}</b><br />\r\n{body}"
+        sent = target._apply_overflow(body, title, "truncate")
+        assert sent == [{"title": title.strip(), "body": body.rstrip()}], plugin
+        checked += 1
+    assert checked > 80

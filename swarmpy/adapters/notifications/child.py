@@ -11,11 +11,13 @@ import os
 import re
 import signal
 import sys
+from bisect import bisect_right
+from collections.abc import Callable
 from contextlib import redirect_stdout
 from typing import Any
 
 import apprise
-from apprise.conversion import text_to_markdown
+from apprise.conversion import convert_between, text_to_markdown
 
 MAX_SECONDS = 30
 """Ends the process if the daemon is no longer there to do so."""
@@ -23,6 +25,8 @@ READ_TIMEOUT = 20.0
 """Seconds for the receiver's answer. With Apprise's 4 s, a slow one would get each message repeatedly."""
 RENDERS_TEXT_AS_MARKDOWN = ("Discord", "Guilded", "Mattermost")
 """Services that format what Apprise sends them as plain text."""
+TITLE_MARKUP = 16
+"""Room for what Apprise puts around a title that shares the body's limit."""
 UNKNOWN_URL = (
     "Apprise does not accept this URL: check its form in Apprise's documentation. "
     "A webhook of your own is json://HOST/PATH, or jsons://HOST/PATH for HTTPS"
@@ -49,7 +53,9 @@ def serve(request: dict[str, Any]) -> dict[str, str]:
     if "rto=" not in request["url"]:
         target.socket_read_timeout = max(target.socket_read_timeout, READ_TIMEOUT)
     title, body = request["title"], request["body"]
-    if service in RENDERS_TEXT_AS_MARKDOWN and target.resolve_format("text") == apprise.NotifyFormat.TEXT:
+    if "overflow=" not in request["url"]:
+        title, body = fit(target, title, body)
+    if _needs_escaping(target):
         title, body = map(text_to_markdown, (title, body))
     result = apprise.Apprise(target).notify(
         body, title, request["level"], body_format="text", log_level=logging.WARNING
@@ -59,6 +65,43 @@ def serve(request: dict[str, Any]) -> dict[str, str]:
     log = "\n".join(entry.message for entry in result.logs())
     reasons = (match.expand(text) for pattern, text in _REASONS if (match := re.search(pattern, log)))
     return {"error": next(reasons, "the receiver did not accept the message")}
+
+
+def _needs_escaping(target: Any) -> bool:
+    is_text = target.resolve_format("text") == apprise.NotifyFormat.TEXT
+    return is_text and str(target.service_name) in RENDERS_TEXT_AS_MARKDOWN
+
+
+def fit(target: Any, title: str, body: str) -> tuple[str, str]:
+    """Shorten plain text so that it is within the service's limits once it is escaped.
+
+    Apprise's `overflow=truncate` cuts the escaped text, possibly inside an HTML entity, and drops the last
+    line, which names the cluster. Sizes are in UTF-8, since services count bytes, UTF-16 units or characters.
+    """
+    form = apprise.NotifyFormat.MARKDOWN if _needs_escaping(target) else target.resolve_format("text")
+
+    def size(text: str) -> int:
+        escaped = convert_between("text", form, text)  # type: ignore[no-untyped-call]  # it has no annotations
+        return len(escaped.encode())
+
+    room, title_room = target.body_maxlen, target.title_maxlen
+    if room <= 0:
+        return title, body
+    if title_room <= 0 or target.overflow_amalgamate_title:
+        title = _shorten(title, "", size, min(title_room if title_room > 0 else room, room // 2))
+        room -= size(title) + TITLE_MARKUP
+    else:
+        title = _shorten(title, "", size, title_room)
+    origin = "".join(body.rpartition("\n")[1:])
+    return title, _shorten(body, origin if size(origin) < room // 4 else "", size, room)
+
+
+def _shorten(text: str, ending: str, size: Callable[[str], int], room: int) -> str:
+    """Return `text` if it fits, or else as much of its start as fits before `ending`."""
+    if size(text) <= room:
+        return text
+    length = bisect_right(range(1, len(text)), room, key=lambda end: size(f"{text[:end]}...{ending}"))
+    return f"{text[:length]}...{ending}"
 
 
 def main() -> None:

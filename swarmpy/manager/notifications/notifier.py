@@ -10,6 +10,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from swarmpy.manager.notifications.delivery import deliver
 from swarmpy.manager.notifications.journal import Journal
 from swarmpy.manager.notifications.parts import ManagerParts
 from swarmpy.model.commands import ClaimDelivery, RecordDelivery
@@ -96,13 +97,12 @@ class Notifier:
             return
         failure = ""
         try:
-            await self._messenger.send(receiver.url, receiver.queue[0])
+            await deliver(self._messenger, receiver, receiver.queue[0], receiver.failures)
         except NotificationError as error:
             failure = str(error)
             if failure != receiver.error:
                 logger.warning("notification failed, retrying: receiver=%s error=%r", receiver.name, failure)
         else:
-            logger.info("notification sent: receiver=%s title=%r", receiver.name, receiver.queue[0].title)
             self._journal.delivered[receiver.id] = receiver.sent
             await self._journal.save()
         await self._record(receiver.id, receiver.sent, failure)

@@ -13,6 +13,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.manager.notifications.delivery import deliver
 from swarmpy.manager.notifications.journal import Journal
 from swarmpy.manager.notifications.parts import ManagerParts
 from swarmpy.model.commands import RecordOutage
@@ -146,11 +147,10 @@ class OutageReporter:
         if receiver.id in outage.told or _is_aware(receiver):
             return True
         try:
-            await self._messenger.send(receiver.url, outage.message)
+            await deliver(self._messenger, receiver, outage.message, self._failures)
         except NotificationError as error:
             logger.warning("notification failed, retrying: receiver=%s error=%r", receiver.name, str(error))
             return False
-        logger.info("notification sent: receiver=%s title=%r", receiver.name, outage.message.title)
         await self._learn(replace(outage, told=(receiver.id,)))
         return True
 

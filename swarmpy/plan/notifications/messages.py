@@ -16,7 +16,7 @@ from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.snapshot import ClusterState
 
 MAX_TITLE, MAX_LINE, MAX_BODY = 200, 500, 1700
-"""Characters. Discord takes 2,000 in all."""
+"""Characters, as stored. A message is shortened further if its receiver needs that."""
 _NOUNS = {
     "node": "node",
     "disk": "disk of node",
@@ -112,6 +112,14 @@ def lost_quorum(wall: int, state: ClusterState, reached: Iterable[str], members:
 def trial(wall: int, state: ClusterState, receiver: str, sender: str) -> Notification:
     """Return the message of `swarmpy notify test`."""
     return _message(wall, state, "info", "Test", [f"The receiver {receiver} works. Sent by node {sender}."])
+
+
+def substitute(refused: Notification) -> Notification:
+    """Return a message that fits an SMS, and has no name or error that a receiver could object to."""
+    title = "Recovery" if refused.level == "success" else "Problem"
+    origin = refused.body.rpartition("\n")[2]
+    body = f"The full message was refused. Run swarmpy doctor --cluster.\n{origin}"
+    return Notification(title=title, body=body, level=refused.level)
 
 
 def _headline(problem: Problem) -> str:

@@ -17,6 +17,8 @@ class SimMessenger:
         self.received: dict[str, list[Notification]] = defaultdict(list)
         self.latency: dict[str, float] = defaultdict(lambda: 1.0)
         self.refusing: set[str] = set()
+        self.objects_to: Callable[[Notification], bool] = lambda _message: False
+        """Whether all receivers refuse a message."""
         self.attempts: dict[str, int] = defaultdict(int)
         self.on_send: Callable[[str], None] = lambda _step: None
         """Called with started, arrived and answered."""
@@ -35,7 +37,7 @@ class SimMessenger:
             await asyncio.sleep(SEND_TIMEOUT)
             raise NotificationError(f"no answer within {SEND_TIMEOUT:g} s")
         await asyncio.sleep(self.latency[url] / 2)
-        if url in self.refusing:
+        if url in self.refusing or self.objects_to(message):
             raise NotificationError("the receiver answered with HTTP status 500")
         self.received[url].append(message)
         self.on_send("arrived")

@@ -192,10 +192,32 @@ def test_a_slow_or_failing_receiver_delays_no_other_and_catches_up_in_order():
         await asyncio.sleep(100)
         stored = await cluster.receiver(OTHER)
         assert (len(stored.queue), stored.error) == (2, "the receiver answered with HTTP status 500")
-        assert stored.failures == cluster.messenger.attempts[OTHER] <= 6
+        assert stored.failures <= 6
+        assert cluster.messenger.attempts[OTHER] <= 2 * stored.failures
         cluster.messenger.refusing.clear()
         await cluster.expect(DOWN_AND_UP, quiet=5, url=OTHER)
         stored = await cluster.receiver(OTHER)
         assert (stored.queue, stored.failures, stored.sent, stored.alerts) == ((), 0, 2, ())
+
+    cluster.run(scenario)
+
+
+@pytest.mark.parametrize("lost", ["node", "quorum"])
+def test_a_message_that_keeps_being_refused_is_replaced_and_the_next_one_arrives(lost):
+    cluster = Notified()
+    cluster.messenger.objects_to = lambda message: message.title.startswith(("Down", "Quorum"))
+    names = ["w1"] if lost == "node" else ["m2", "m3"]
+
+    async def scenario():
+        await cluster.add(URL)
+        await asyncio.sleep(5)
+        for name in names:
+            cluster.box(name).kill(power=True)
+        await cluster.expect(["Problem"], quiet=10)
+        for name in names:
+            cluster.box(name).start()
+        await cluster.expect(["Problem", "Recovered: node w1" if lost == "node" else "Recovered: quorum"])
+        short = cluster.messenger.received[URL][0]
+        assert len(short.title + short.body) < 140
 
     cluster.run(scenario)
