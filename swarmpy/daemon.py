@@ -180,7 +180,11 @@ class SystemDependencies:
     @property
     def restic(self) -> Restic:
         """The restic program, with its cache in the state directory."""
-        return make_restic(self._state_dir / "restic")
+        node_id = ""
+        with suppress(OSError, ValueError):  # a node that is in no cluster only reads repositories
+            if membership := record.load(self.disk):
+                node_id = membership.node_id
+        return make_restic(self._state_dir / "restic", node_id)
 
     @property
     def live_volumes(self) -> EngineLiveVolumes:

@@ -167,6 +167,8 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """When the schedule or the repository was last changed."""
     suspended: bool = False
     """Whether the cluster was restored. The original may still be using the repository."""
+    verify_weeks: int = 0
+    """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
 
 
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):

@@ -9,6 +9,8 @@ from typing import NamedTuple
 REQUIREMENT = "restic 0.12 or later"
 KEEP_RULES = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 MAX_KEEP = 10_000
+DEFAULT_VERIFY_WEEKS, MAX_VERIFY_WEEKS = 12, 256
+"""In how many weekly parts the repository is read back. The maximum is restic's."""
 MAX_LOCATION_LENGTH = 1024
 S3_KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 VARIABLES = (*S3_KEYS, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")

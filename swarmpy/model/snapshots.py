@@ -6,6 +6,8 @@ them. The manifest is written last. A restic snapshot that no manifest lists may
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from swarmpy.model.objects import VolumeUser
@@ -29,6 +31,24 @@ def host_of(cluster_id: str) -> str:
 def tags_of(role: str, snapshot_id: str) -> tuple[str, ...]:
     """Return the tags that every restic snapshot has."""
     return (TAG, role, f"snapshot={snapshot_id}")
+
+
+def process_name(node_id: str, token: str) -> str:
+    """Return the host name under which one restic process of a node runs."""
+    return f"swarmpy-{node_id}-{token}"
+
+
+class Lock(msgspec.Struct, frozen=True, kw_only=True):
+    """The holder of a lock in a repository."""
+
+    hostname: str = ""
+    pid: int = 0
+
+    @property
+    def node_id(self) -> str:
+        """The node whose restic made it, or "" if that is not one of swarmpy's."""
+        found = re.fullmatch(r"swarmpy-([0-9a-z]+)-[0-9a-f]+", self.hostname)
+        return found[1] if found else ""
 
 
 class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):

@@ -79,6 +79,7 @@ TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
 ACME_ACCOUNTS = Feature("--acme-agree and external account bindings", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
+VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -172,6 +173,8 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             labelled += used_by_affinity(spec.labels)
             labelled += used_by_routes(spec)
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
+        case commands.ConfigureSnapshots() if command.settings and command.settings.verify_weeks:
+            return [VERIFY_WEEKS]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.UpdateAcme() if command.agreed or command.eab_kid:

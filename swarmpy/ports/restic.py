@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.snapshots import Lock, ResticSnapshot
 
 
 class ResticError(Exception):
@@ -21,6 +21,14 @@ class ResticError(Exception):
         self.missing = missing
 
 
+class IncompleteListingError(ResticError):
+    """Some of a repository's snapshots, of any host, could not be read. `unreadable` has their IDs."""
+
+    def __init__(self, message: str, readable: Sequence[ResticSnapshot], unreadable: Sequence[str]) -> None:
+        super().__init__(message)
+        self.readable, self.unreadable = readable, unreadable
+
+
 @dataclass(frozen=True, slots=True)
 class Saved:
     """A new restic snapshot: its ID or a prefix of that, the length of its files, and the bytes added."""
@@ -31,7 +39,11 @@ class Saved:
 
 
 class Restic(Protocol):
-    """Runs restic. All methods raise `ResticError`. They clear stale locks, and wait a while for others."""
+    """Runs restic. All methods raise `ResticError`.
+
+    They remove the locks of this node's ended processes and those older than 30 minutes, and wait a while for
+    others.
+    """
 
     async def init(self, repository: Repository) -> None:
         """Create the repository."""
@@ -43,7 +55,10 @@ class Restic(Protocol):
         """Return the repository's ID."""
 
     async def snapshots(self, repository: Repository, host: str = "") -> list[ResticSnapshot]:
-        """List swarmpy's restic snapshots, oldest first: those of one cluster's `host`, or of all."""
+        """List swarmpy's restic snapshots, oldest first: those of one cluster's `host`, or of all.
+
+        The listing is complete. Otherwise this raises, if possible an `IncompleteListingError`.
+        """
 
     async def backup(
         self,
@@ -87,10 +102,21 @@ class Restic(Protocol):
         """Return the IDs of those snapshots with `host` and `tag` that a retention policy does not keep."""
 
     async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
-        """Remove snapshots, but not their data."""
+        """Remove snapshots, but not their data. It is an error if one remains."""
 
     async def prune(self, repository: Repository) -> None:
         """Remove the data that no snapshot uses."""
 
-    async def check(self, repository: Repository, progress: Callable[[str], None] = ...) -> None:
-        """Read all of the repository's data, and check it and the structure of all snapshots."""
+    async def check(
+        self, repository: Repository, progress: Callable[[str], None] = ..., part: tuple[int, int] = (1, 1)
+    ) -> None:
+        """Check the structure of all snapshots, and read back the n-th of t parts of the data."""
+
+    async def locks(self, repository: Repository) -> list[Lock]:
+        """Return the locks that can be read."""
+
+    async def has_ended(self, lock: Lock) -> bool:
+        """Return whether a process of this node made the lock, and has ended."""
+
+    async def unlock(self, repository: Repository, lock: Lock) -> None:
+        """Remove the locks of one of swarmpy's processes, which must have ended."""

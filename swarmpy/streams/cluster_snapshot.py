@@ -22,7 +22,7 @@ from swarmpy.ports.restic import Restic
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import backup_file
 from swarmpy.streams.image_transfer import read_blob, verified
-from swarmpy.streams.snapshot_repository import manifests, write_file
+from swarmpy.streams.snapshot_repository import manifests, tolerant_listing, write_file
 
 STATE_FILE, IMAGES_FILE = "cluster.backup", "images.tar"
 
@@ -78,7 +78,7 @@ async def _save_images(
 ) -> str:
     """The same blobs are not read again if a manifest lists their archive. Any other may be truncated."""
     content = "images=" + hashlib.sha256("".join(blob.digest for blob in blobs).encode()).hexdigest()[:32]
-    listing = await restic.snapshots(repository, host)
+    listing = await tolerant_listing(restic, repository, host)
     listed = {key for manifest in manifests(listing)[-1:] for key in manifest.values("uses")}
     for earlier in listing:
         if content in earlier.tags and earlier.id[:SHORT_ID_LENGTH] in listed:

@@ -14,6 +14,7 @@ from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.snapshots.manifest import NOT_SHARED, by_short_id
 from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.snapshot_repository import tolerant_listing
 from swarmpy.streams.volume_copy import OpenStream
 
 PROBE_TIMEOUT, CLEAN_TIMEOUT, FORGET_TIMEOUT = 120.0, 120.0, 10.0
@@ -37,7 +38,7 @@ async def probe_repository(
         return ""
 
     problems = await ask_each(nodes, ask)
-    present = by_short_id(await restic.snapshots(params.repository, params.host))
+    present = by_short_id(await tolerant_listing(restic, params.repository, params.host))
     ours = [item.id for item in present.values() if params.snapshot_id in item.values("snapshot")]
     await _forget(restic, params.repository, ours)
     return problems | {node_id: NOT_SHARED for node_id, key in written.items() if key not in present}

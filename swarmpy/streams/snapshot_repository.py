@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import MANIFEST, MANIFEST_FILE, Manifest, ResticSnapshot, host_of
-from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.ports.restic import IncompleteListingError, Restic, ResticError
 
 MAX_MANIFEST_BYTES = 64 << 20
 
@@ -17,6 +17,32 @@ MAX_MANIFEST_BYTES = 64 << 20
 def manifests(stored: Iterable[ResticSnapshot]) -> list[ResticSnapshot]:
     """Return the manifests in a listing, in its order."""
     return [item for item in stored if MANIFEST in item.tags]
+
+
+async def tolerant_listing(
+    restic: Restic, repository: Repository, host: str, *, needs: str | None = None
+) -> list[ResticSnapshot]:
+    """List a cluster's restic snapshots for a purpose that removes none. Raises ResticError.
+
+    One that cannot be read is listed without tags, so that a damaged file does not stop all backups. With
+    `needs`, that is accepted only if the newest readable manifest is the one with this ID.
+    """
+    try:
+        return await restic.snapshots(repository, host)
+    except IncompleteListingError as error:
+        newest = manifests(error.readable)[-1:]
+        if needs is not None and not (needs and newest and newest[0].id.startswith(needs)):
+            raise
+        return [*(ResticSnapshot(id=key, time=0, host=host) for key in error.unreadable), *error.readable]
+
+
+async def forget_in_order(
+    restic: Restic, repository: Repository, stored: Sequence[ResticSnapshot], doomed: Sequence[str]
+) -> None:
+    """Remove restic snapshots, the others only once the manifests among them are gone. Raises ResticError."""
+    first = {item.id for item in manifests(stored)}
+    await restic.forget(repository, [key for key in doomed if key in first])
+    await restic.forget(repository, [key for key in doomed if key not in first])
 
 
 async def read_manifest(restic: Restic, repository: Repository, restic_id: str) -> Manifest:

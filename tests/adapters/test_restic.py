@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import os
+import shutil
 import signal
 import subprocess
 from contextlib import ExitStack, nullcontext, suppress
@@ -11,11 +12,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.restic import make_restic, process
-from swarmpy.model.snapshots import TAG
+from swarmpy.adapters.restic import commands, make_restic, process
+from swarmpy.api.volumes.restores import find_manifest
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.snapshots import TAG, Manifest
 from swarmpy.model.specs import SECOND
-from swarmpy.ports.restic import ResticError
-from swarmpy.streams.snapshot_repository import write_file
+from swarmpy.ports.restic import IncompleteListingError, ResticError
+from swarmpy.streams.snapshot_repository import write_file, write_manifest
 from tests import restic_servers as servers
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
@@ -32,7 +35,7 @@ KINDS = ["path", pytest.param("sftp", marks=pytest.mark.ssh), pytest.param("s3",
 def restic(request, tmp_path, monkeypatch):
     if request.param == "recent":
         monkeypatch.setattr(process, "PATH", f"{servers.TOOLS}:{process.PATH}")
-    return make_restic(tmp_path / "cache")
+    return make_restic(tmp_path / "cache", "here")
 
 
 @pytest.fixture
@@ -127,15 +130,89 @@ async def test_a_policy_concerns_only_our_snapshots_and_a_stale_lock_is_cleared(
     assert [chunk async for chunk in restic.dump(repository, ids[2], "/f")] == [b"text"]
 
 
+def damage(path):
+    path.chmod(0o600)
+    with path.open("r+b") as file:
+        file.write(bytes(64))
+
+
+async def test_an_unreadable_snapshot_is_never_taken_for_a_missing_one(restic, repository, tmp_path):
+    manifests = [
+        Manifest(id=f"s{n}", cluster_id="c", taken_at=n * SECOND, started_at=n * SECOND) for n in (1, 2)
+    ]
+    old, new = [await write_manifest(restic, repository, manifest) for manifest in manifests]
+    (path,) = Path(repository.location, "snapshots").glob(f"{new}*")
+    damage(path)
+    shutil.rmtree(tmp_path / "cache")  # as on a new leader
+    with pytest.raises(IncompleteListingError, match=path.name) as error:
+        await restic.snapshots(repository)
+    assert [item.id.startswith(old) for item in error.value.readable] == [True]
+    with pytest.raises(ResticError, match="did not remove"):
+        await restic.forget(repository, [path.name])
+    with pytest.raises(ResticError):
+        await restic.prune(repository)
+    with pytest.raises(FailedPrecondition, match="--at 1970-01-01T00:00:01Z"):
+        await find_manifest(restic, repository, "", None)
+    assert await find_manifest(restic, repository, "", SECOND) == manifests[0]
+    path.rename(tmp_path / path.name)  # the error's advice
+    assert await find_manifest(restic, repository, "", None) == manifests[0]
+
+
+@pytest.mark.parametrize("restic", ["distribution"], indirect=True)
+async def test_a_listing_that_fails_entirely_is_not_empty(restic, repository, monkeypatch):
+    monkeypatch.setattr(commands, "LISTING_TIMEOUT", 100)  # 0.14 gives up after a minute, later ones after 15
+    (directory := Path(repository.location, "snapshots")).rmdir()
+    directory.symlink_to(directory)
+    with pytest.raises(ResticError):
+        await restic.snapshots(repository)
+
+
+@pytest.mark.root
+async def test_only_the_lock_of_an_ended_process_is_removed(restic, repository, tmp_path):
+    async def hold(adapter):
+        async def chunks():
+            yield bytes(4 << 20)
+            reading.set()
+            await asyncio.Event().wait()
+
+        reading = asyncio.Event()
+        task = asyncio.create_task(adapter.backup_stream(repository, "file", chunks(), **OURS))
+        await reading.wait()
+        return task
+
+    node, other = (make_restic(tmp_path / name, name) for name in ("worker", "other"))
+    tasks = [await hold(node)]
+    (dead,) = await restic.locks(repository)
+    tasks += [await hold(node), await hold(other)]
+    try:
+        assert not await node.has_ended(dead)
+        os.kill(dead.pid, signal.SIGKILL)
+        await asyncio.wait(tasks[:1])
+        locks = await restic.locks(repository)
+        assert [lock for lock in locks if await node.has_ended(lock)] == [dead]
+        assert not await other.has_ended(dead)
+        with subprocess.Popen(["sleep", "60"]) as successor:
+            assert await node.has_ended(replace(dead, pid=successor.pid)), "its process ID is in use again"
+            successor.kill()
+        await restic.unlock(repository, dead)
+        assert set(await restic.locks(repository)) == set(locks) - {dead}
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def test_check_finds_damaged_data(restic, repository):
     await write_file(restic, repository, "f", os.urandom(100_000), **OURS)
     await restic.check(repository)
     pack = max(Path(repository.location).glob("data/*/*"), key=lambda path: path.stat().st_size)
-    pack.chmod(0o600)
-    with pack.open("r+b") as file:
-        file.write(bytes(64))
+    damage(pack)
     with pytest.raises(ResticError, match="errors"):
         await restic.check(repository)
+    damaged = int(pack.name[:2], 16) % 2 + 1
+    await restic.check(repository, part=(3 - damaged, 2))
+    with pytest.raises(ResticError, match="errors"):
+        await restic.check(repository, part=(damaged, 2))
 
 
 @pytest.mark.root

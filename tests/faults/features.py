@@ -8,7 +8,6 @@ import math
 import random
 import socket
 import ssl
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -245,8 +244,8 @@ class Snapshots(Feature):
     def __init__(self, field: Harness) -> None:
         super().__init__(field)
         (password := field.lab.folder / "password").write_text(restic_servers.PASSWORD)
-        self._flags = (f"--repo={field.lab.folder}/repository", f"--password-file={password}")
-        field.cluster.swarmpy("snapshot", "configure", *self._flags, "--schedule=none", seconds=200)
+        flags = (f"--repo={field.lab.folder}/repository", f"--password-file={password}")
+        field.cluster.swarmpy("snapshot", "configure", *flags, "--schedule=none", seconds=200)
         self._numbers, self._latest = itertools.count(), ""
 
     def _start(self) -> None:
@@ -290,8 +289,6 @@ class Snapshots(Feature):
         last = self._finish()
         assert (last["state"], last["stored"]) == ("complete", 1), f"the snapshot after the fault: {last}"
         assert not is_frozen(), "a container is frozen after a complete snapshot"
-        # The lock of a restic that was killed would delay each snapshot of the next 30 minutes.
-        subprocess.run(["restic", *self._flags, "unlock", "--remove-all", "--no-cache", "-q"], check=True)
 
 
 @contextmanager

@@ -24,10 +24,10 @@ from swarmpy.model.commands import (
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import Manifest, ResticSnapshot
-from swarmpy.plan.snapshots import schedule, status
+from swarmpy.model.snapshots import Lock, Manifest, ResticSnapshot, process_name
+from swarmpy.plan.snapshots import schedule, status, verification
 from swarmpy.ports.live_volumes import Writer
-from swarmpy.ports.restic import ResticError, Saved
+from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
@@ -86,6 +86,10 @@ class Cluster(Database):
     def __init__(self, monkeypatch):
         self.stored, self.files, self.live, self.freezes = {}, {}, {}, []
         self.reachable, self._numbers = True, count()
+        self.held = []
+        self.alive = []
+        self.parts = []
+        self.listing = lambda complete: complete
         self.copy_seconds = {"w1": 1, "w2": 2}
         find = SimVolumes.find
 
@@ -126,7 +130,19 @@ class Cluster(Database):
 
     async def snapshots(self, _repository, _host):
         await self._request()
-        return list(self.stored.values())
+        return self.listing(list(self.stored.values()))
+
+    async def locks(self, _repository):
+        return list(self.held)
+
+    async def has_ended(self, lock):
+        return lock not in self.alive
+
+    async def unlock(self, _repository, lock):
+        self.held.remove(lock)
+
+    async def check(self, _repository, _progress, part):
+        self.parts.append(part)
 
     async def dump(self, _repository, key, _path):
         yield self.files[key]
@@ -162,7 +178,8 @@ class Cluster(Database):
 
     async def configure(self, **options):
         repository = Repository(location="/backups", password="secret")
-        settings = SnapshotSettings(repository=repository, keep={"last": 1}, since=self.now(), **options)
+        options = {"keep": {"last": 1}} | options
+        settings = SnapshotSettings(repository=repository, since=self.now(), **options)
         await self.submit(ConfigureSnapshots(settings=settings))
 
     async def start_snapshot(self):
@@ -343,4 +360,76 @@ def test_a_hung_command_holds_up_no_other_service(db, monkeypatch):
     plain_writers = Node.writers
     monkeypatch.setattr(Node, "writers", writers)
     monkeypatch.setattr(Node, "run_command", hang, raising=False)
+    db.run(scenario)
+
+
+def fail_once(db, number, fault):
+    """Have the listing with that number, from now on, go through `fault`."""
+    numbers = count()
+    db.listing = lambda complete: fault(complete) if next(numbers) == number else complete
+
+
+def unreadable(index):
+    def fault(complete):
+        skipped = [item for item in complete if "manifest" in item.tags][index]
+        raise IncompleteListingError(
+            "unreadable", [item for item in complete if item != skipped], [skipped.id]
+        )
+
+    return fault
+
+
+@pytest.mark.slow
+def test_no_incomplete_listing_loses_a_snapshot_or_a_lost_nodes_entries(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure(keep={})
+        await db.snapshot()
+        await db.snapshot()
+        db.box(db.source).kill()
+        await asyncio.sleep(20)
+        entries = db.check_manifests()[-1].volumes
+        for fault in (unreadable(0), unreadable(-1), lambda _: []):
+            for number in range(3):  # before the volumes, before the manifest, and for retention
+                before = db.check_manifests()
+                fail_once(db, number, fault)
+                await db.snapshot()
+                after = db.check_manifests()
+                assert (after[: len(before)], after[-1].volumes) == (before, entries)
+        db.listing = unreadable(0)
+        run = await db.snapshot()
+        assert (bool(run.restic_id), run.retention) == (True, "failed"), "old damage stops only retention"
+
+    db.run(scenario)
+
+
+def test_a_lock_is_removed_only_once_its_node_confirms_that_the_process_ended(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        ids = {node.hostname: node.id for node in (await db.state()).nodes}
+        ended, running, lost, foreign = (
+            Lock(hostname=process_name(node_id, "0f"), pid=pid)
+            for pid, node_id in enumerate((ids[db.source], ids[db.source], ids[db.target], "another"))
+        )
+        namesake = Lock(hostname=db.source, pid=9)
+        db.held = [ended, running, lost, foreign, namesake]
+        db.alive = [running]
+        db.box(db.target).kill()
+        await asyncio.sleep(20)
+        await db.snapshot()
+        assert db.held == [running, lost, foreign, namesake]
+
+    db.run(scenario)
+
+
+def test_the_leader_reads_a_part_back_each_week(db, monkeypatch):
+    async def scenario():
+        await db.deploy()
+        await db.configure(verify_weeks=2)
+        await db.snapshot()
+        await asyncio.sleep(130)
+        assert sorted(db.parts[:2]) == [(1, 2), (2, 2)]
+
+    monkeypatch.setattr(verification, "WEEK", 60 * 10**9)
     db.run(scenario)

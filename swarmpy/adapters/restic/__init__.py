@@ -9,8 +9,8 @@ if TYPE_CHECKING:
     from swarmpy.ports.restic import Restic
 
 
-def make_restic(cache: Path) -> Restic:
+def make_restic(cache: Path, node_id: str = "") -> Restic:
     """Create the adapter. restic keeps encrypted copies of the repositories' indexes in `cache`."""
     from swarmpy.adapters.restic.commands import ResticCommands
 
-    return ResticCommands(cache)
+    return ResticCommands(cache, node_id)

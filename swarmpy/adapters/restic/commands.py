@@ -5,21 +5,23 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import secrets
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
-from swarmpy.adapters.restic.process import LockedError, Process, read_line, run
+from swarmpy.adapters.restic.process import LockedError, Process, is_running, read_line, run
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import TAG, ResticSnapshot
+from swarmpy.model.snapshots import TAG, Lock, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
 from swarmpy.ports import MAX_CHUNK_BYTES
-from swarmpy.ports.restic import ResticError, Saved
+from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
 
 T = TypeVar("T")
 
@@ -34,6 +36,7 @@ LOCK_RETRY_DELAYS = (0, 2, 5, 10, 15, 30)
 MAX_REPLAYED_BYTES = 64 << 20
 """How much of a stream is kept for another attempt. restic reads nothing before it has its lock."""
 FORGET_BATCH = 1000
+_NO_OTHER_PROCESSES = ("unshare", "--pid", "--fork", "--kill-child", "--")
 _PACKS_READ = re.compile(rb"(\d+)\.\d+% +\d+ / \d+ packs")
 _REMOTE_FILE_SYSTEM = re.compile(r"nfs4?|cifs|smb3|ceph|lustre|fuse\.(sshfs|rclone|s3fs|glusterfs|ceph-fuse)")
 
@@ -69,6 +72,20 @@ def _decode(output: bytes, kind: Any) -> Any:
         return msgspec.json.decode(output, type=kind)
     except msgspec.MsgspecError as error:
         raise ResticError(f"cannot understand restic's output: {error}") from None
+
+
+def _own_snapshots(listed: Sequence[_Listed], host: str) -> list[ResticSnapshot]:
+    found = (
+        ResticSnapshot(
+            id=item.id,
+            time=round(item.time.timestamp() * 1e6) * 1000,
+            host=item.hostname,
+            tags=tuple(item.tags or ()),
+        )
+        for item in listed
+    )
+    own = (item for item in found if TAG in item.tags and host in ("", item.host))
+    return sorted(own, key=lambda item: (item.time, item.id))
 
 
 def _file_system(path: str) -> str:
@@ -118,8 +135,9 @@ async def _follow_backup(
 class ResticCommands:
     """Implements `Restic`."""
 
-    def __init__(self, cache: Path) -> None:
+    def __init__(self, cache: Path, node_id: str = "") -> None:
         self._cache = cache
+        self._node_id = node_id
 
     async def init(self, repository: Repository) -> None:
         """Create the repository. A path's parent must exist, since it is usually a mount point."""
@@ -140,21 +158,31 @@ class ResticCommands:
         return str(_decode(output, _Config).id)
 
     async def snapshots(self, repository: Repository, host: str = "") -> list[ResticSnapshot]:
-        """List swarmpy's snapshots, oldest first."""
-        command = ("snapshots", "--no-lock", "--json", f"--tag={TAG}", *([f"--host={host}"] if host else []))
-        listed = _decode(
-            await self._output(repository, *command, limit=LISTING_TIMEOUT), list[_Listed] | None
-        )
-        found = (
-            ResticSnapshot(
-                id=item.id,
-                time=round(item.time.timestamp() * 1e6) * 1000,
-                host=item.hostname,
-                tags=tuple(item.tags or ()),
+        """List swarmpy's snapshots, oldest first.
+
+        restic only warns of those that it cannot load. After any warning, a second listing is therefore
+        compared with the names of the repository's files.
+        """
+        listed, warning = await self._all_snapshots(repository)
+        if not warning:
+            return _own_snapshots(listed, host)
+        stored = await self._ids(repository, "snapshots")
+        listed, warning = await self._all_snapshots(repository)
+        found = _own_snapshots(listed, host)
+        if warning and (unreadable := sorted(set(stored) - {item.id for item in listed})):
+            raise IncompleteListingError(
+                f"restic cannot read {len(unreadable)} of the repository's {len(stored)} snapshots "
+                f"({warning}): try again, and if snapshots/{unreadable[0]} stays unreadable, repair that "
+                "file in the storage or move it out of the repository",
+                found,
+                unreadable,
             )
-            for item in listed or ()
-        )
-        return sorted(found, key=lambda item: (item.time, item.id))
+        return found
+
+    async def _all_snapshots(self, repository: Repository) -> tuple[list[_Listed], str]:
+        command = ("snapshots", "--no-lock", "--json")
+        output, warning = await self._answer(repository, command, limit=LISTING_TIMEOUT)
+        return _decode(output, list[_Listed] | None) or [], warning
 
     async def backup(
         self,
@@ -173,8 +201,8 @@ class ResticCommands:
         untrusted = f"{directory}/{entry}" if live else ""
 
         async def attempt() -> Saved:
-            async with run(
-                repository, self._cache, command, directory=directory, background=True, untrusted=untrusted
+            async with self._run(
+                repository, command, directory=directory, background=True, untrusted=untrusted
             ) as restic:
                 return await _follow_backup(restic, progress, live=live)
 
@@ -197,7 +225,7 @@ class ResticCommands:
         source = _Replayable(chunks)
 
         async def attempt() -> Saved:
-            async with run(repository, self._cache, command) as restic:
+            async with self._run(repository, command) as restic:
                 result = asyncio.create_task(_follow_backup(restic))
                 writing = asyncio.create_task(source.write_to(restic.stdin))
                 try:
@@ -214,9 +242,7 @@ class ResticCommands:
 
     async def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a snapshot."""
-        async with run(
-            repository, self._cache, ("dump", "--no-lock", "--quiet", "--", snapshot, path)
-        ) as restic:
+        async with self._run(repository, ("dump", "--no-lock", "--quiet", "--", snapshot, path)) as restic:
             while data := await restic.stdout.read(MAX_CHUNK_BYTES):
                 yield data
             await restic.finish()
@@ -230,7 +256,7 @@ class ResticCommands:
     async def expired(
         self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
     ) -> list[str]:
-        """Return the snapshots that the policy does not keep."""
+        """Return the snapshots that the policy does not keep. If restic skips some, it only keeps more."""
         output = await self._locking(
             repository, "forget", "--dry-run", "--no-lock", "--json", "--group-by=host", f"--host={host}",
             f"--tag={TAG},{tag}", *(f"--keep-{rule}={count}" for rule, count in policy.items()),
@@ -241,25 +267,82 @@ class ResticCommands:
     async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots."""
         for start in range(0, len(snapshots), FORGET_BATCH):
-            await self._locking(
-                repository, "forget", "--quiet", "--", *snapshots[start : start + FORGET_BATCH]
+            batch = snapshots[start : start + FORGET_BATCH]
+            _, warning = await self._when_unlocked(
+                repository, partial(self._answer, repository, ("forget", "--quiet", "--", *batch))
             )
+            if warning and any(
+                key.startswith(tuple(batch)) for key in await self._ids(repository, "snapshots")
+            ):
+                raise ResticError(f"restic did not remove all expired snapshots: {warning}")
 
     async def prune(self, repository: Repository) -> None:
         """Remove unused data."""
         await self._when_unlocked(repository, lambda: self._long_command(repository, ["prune"]))
 
-    async def check(self, repository: Repository, progress: Callable[[str], None] = lambda _: None) -> None:
-        """Read all data back."""
+    async def check(
+        self,
+        repository: Repository,
+        progress: Callable[[str], None] = lambda _: None,
+        part: tuple[int, int] = (1, 1),
+    ) -> None:
+        """Read data back. A part is first read without the lock, which would stop other clusters' backups.
+
+        An error is then confirmed under the lock, because somebody may have pruned meanwhile.
+        """
         command = ["check", "--read-data"]
-        await self._when_unlocked(repository, lambda: self._long_command(repository, command, progress))
+        if part != (1, 1):
+            command = ["check", f"--read-data-subset={part[0]}/{part[1]}"]
+            with suppress(ResticError):
+                return await self._long_command(repository, [*command, "--no-lock"], progress)
+        return await self._when_unlocked(
+            repository, lambda: self._long_command(repository, command, progress)
+        )
+
+    async def locks(self, repository: Repository) -> list[Lock]:
+        """Return the locks that can be read."""
+        found = []
+        for key in await self._ids(repository, "locks"):
+            with suppress(ResticError):  # released meanwhile
+                command = ("cat", "lock", "--no-lock", "--json", "--", key)
+                found.append(_decode(await self._output(repository, *command, limit=ANSWER_TIMEOUT), Lock))
+        return list(dict.fromkeys(found))
+
+    async def has_ended(self, lock: Lock) -> bool:
+        """Return whether a process of this node made the lock, and has ended."""
+        if not lock.node_id or lock.node_id != self._node_id:
+            return False
+        return not await asyncio.to_thread(is_running, lock)
+
+    async def unlock(self, repository: Repository, lock: Lock) -> None:
+        """Remove a process's locks.
+
+        restic cannot remove a given lock, only those with its own host name whose process it does not find.
+        It therefore runs under that process's name, where it sees no other process: it would send SIGHUP to
+        one that has the same ID by now.
+        """
+        await self._answer(
+            repository, ["unlock"], limit=ANSWER_TIMEOUT, name=lock.hostname, wrapper=_NO_OTHER_PROCESSES
+        )
+
+    def _run(
+        self, repository: Repository, command: Sequence[str], *, name: str = "", **options: Any
+    ) -> AbstractAsyncContextManager[Process]:
+        """Run restic, by default under a host name that no other process has."""
+        name = name or process_name(self._node_id, secrets.token_hex(8))
+        return run(repository, self._cache, command, name=name, **options)
+
+    async def _ids(self, repository: Repository, kind: str) -> list[str]:
+        """Return the names of the repository's files of one kind. Unlike `snapshots`, it skips none."""
+        output = await self._output(repository, "list", kind, "--no-lock", "--json", limit=LISTING_TIMEOUT)
+        return re.findall(r"\b[0-9a-f]{64}\b", output.decode(errors="replace"))
 
     async def _long_command(
         self, repository: Repository, command: list[str], progress: Callable[[str], None] = lambda _: None
     ) -> None:
         """Run a command at low priority. Give up if its reports differ only in the elapsed time."""
         last, loop = b"", asyncio.get_running_loop()
-        async with run(repository, self._cache, command, background=True) as restic:
+        async with self._run(repository, command, background=True) as restic:
             try:
                 async with asyncio.timeout(STALL_TIMEOUT) as stall:
                     while line := await read_line(restic.stdout):
@@ -273,25 +356,34 @@ class ResticCommands:
             await restic.finish()
 
     async def _output(self, repository: Repository, *command: str, limit: float | None = None) -> bytes:
-        async with run(repository, self._cache, command) as restic:
+        return (await self._answer(repository, command, limit=limit))[0]
+
+    async def _answer(
+        self, repository: Repository, command: Sequence[str], *, limit: float | None = None, **options: Any
+    ) -> tuple[bytes, str]:
+        """Return a command's output, and its warnings or ""."""
+        async with self._run(repository, command, **options) as restic:
             try:
                 async with asyncio.timeout(limit):
                     output = await restic.stdout.read()
                     await restic.finish()
             except TimeoutError:
                 raise restic.error(f"the repository did not answer within {limit:.0f} seconds") from None
-            return output
+            return output, str(restic.error("restic gave no reason")) if restic.has_warned else ""
 
     async def _locking(self, repository: Repository, *command: str) -> bytes:
         return await self._when_unlocked(repository, lambda: self._output(repository, *command))
 
     async def _when_unlocked(self, repository: Repository, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `attempt` while the repository is locked. `unlock` removes only stale locks."""
+        """Repeat `attempt` while the repository is locked. Under a new host name, `unlock` goes by age."""
         for delay in LOCK_RETRY_DELAYS:
             with suppress(LockedError):
                 return await attempt()
             await asyncio.sleep(delay)
             await self._output(repository, "unlock", limit=ANSWER_TIMEOUT)
+            for lock in await self.locks(repository):
+                if await self.has_ended(lock):
+                    await self.unlock(repository, lock)
         return await attempt()
 
 

@@ -18,15 +18,19 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.restic import hostname
 from swarmpy.adapters.volumes import confine
 from swarmpy.model.objects import Repository
 from swarmpy.model.restic import REQUIREMENT, sftp_server
+from swarmpy.model.snapshots import Lock
 from swarmpy.ports import MAX_CHUNK_BYTES
 from swarmpy.ports.restic import ResticError
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
 STOP_TIMEOUT = 5.0
 """Seconds that an interrupted restic has to remove its lock."""
+PYTHON = (sys.executable, "-I", "-S")
+_NAME_VARIABLE = "SWARMPY_RESTIC"
 _SSH_OPTIONS = (
     "BatchMode=yes", "IdentitiesOnly=yes", "IdentityAgent=none", "StrictHostKeyChecking=yes",
     "GlobalKnownHostsFile=/dev/null", "UpdateHostKeys=no", "CheckHostIP=no", "ConnectTimeout=15",
@@ -93,6 +97,11 @@ class Process:
         if status:
             raise self.error(f"restic ended with status {status}")
 
+    @property
+    def has_warned(self) -> bool:
+        """Whether it printed any error output. It skips what it cannot read, and still exits with 0."""
+        return bool(self._errors)
+
     def _any_exists(self) -> bool:
         """Older versions often give no reason for a file, and then its absolute path."""
         return any(not item.startswith("/") or os.path.lexists(item) for item in self._unreadable)
@@ -106,7 +115,7 @@ class Process:
             holder = re.search(r"by PID \d+ on \S+", text)
             return LockedError(
                 f"the repository is locked {holder[0] if holder else 'by another process'}: try again later; "
-                "the lock of a process that died is cleared after 30 minutes"
+                "the lock of a lost node or of another program is cleared 30 minutes after its process died"
             )
         if _MISSING.search(text):
             advice = "check that its storage is mounted" if location.startswith("/") else "check the location"
@@ -142,6 +151,15 @@ class Process:
     async def _discard_output(self) -> None:
         while await self.stdout.read(MAX_CHUNK_BYTES):
             pass
+
+
+def is_running(lock: Lock) -> bool:
+    """Return whether the process that made a lock on this node may exist. Its ID alone could be another's."""
+    try:
+        variables = Path(f"/proc/{lock.pid}/environ").read_bytes().split(b"\0")
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError | ProcessLookupError)
+    return f"{_NAME_VARIABLE}={lock.hostname}".encode() in variables
 
 
 async def read_line(reader: asyncio.StreamReader) -> bytes:
@@ -196,11 +214,15 @@ async def run(
     cache: Path,
     arguments: Sequence[str],
     *,
+    name: str,
+    wrapper: Sequence[str] = (),
     directory: str = "/",
     background: bool = False,
     untrusted: str = "",
 ) -> AsyncIterator[Process]:
     """Run restic in `directory`, and with `background` at low priority. Raises ResticError.
+
+    `name` is its host name, which identifies its locks. `wrapper` is a command that starts it.
 
     `untrusted` is a directory that a container can change meanwhile. restic opens files by their whole path,
     so a directory that became a symbolic link after it was listed would lead to the host's files.
@@ -210,12 +232,14 @@ async def run(
     pipe = asyncio.subprocess.PIPE
     # Temporary files are encrypted packs. /tmp may be in memory.
     env = {"PATH": PATH, "LC_ALL": "C", "TZ": "UTC", "RESTIC_PROGRESS_FPS": "1", "TMPDIR": str(cache)}
+    env[_NAME_VARIABLE] = name
     with ExitStack() as files:
         try:
             await asyncio.to_thread(cache.mkdir, mode=0o700, parents=True, exist_ok=True)
             prefix = await asyncio.to_thread(launcher, low=background)
+            prefix += (*wrapper, *PYTHON, hostname.__file__, name)
             if untrusted:
-                prefix += (sys.executable, "-I", "-S", confine.__file__, "nofollow", untrusted, "")
+                prefix += (*PYTHON, confine.__file__, "nofollow", untrusted, "")
             ssh_log = _memory_file(files, "")  # restic may exit before it has passed on ssh's error
             options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
             started = await asyncio.create_subprocess_exec(

@@ -50,7 +50,9 @@ class SnapshotStreams:
 
     async def serve(self, kind: str, channel: Channel, body: Body) -> None:
         """Serve a stream of any of the kinds, until it is done or the manager closes it."""
-        handler = {ss.PROBE: self._probe, ss.SAVE: self._save, ss.CLEAN: self._clean}[kind]
+        handler = {ss.PROBE: self._probe, ss.SAVE: self._save, ss.CLEAN: self._clean, ss.LOCKS: self._locks}[
+            kind
+        ]
         inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
 
         async def receive() -> None:
@@ -73,6 +75,10 @@ class SnapshotStreams:
         params = msgspec.convert(body, ss.ProbeParams)
         tags = tags_of(PROBE, params.snapshot_id)
         return await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
+
+    async def _locks(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
+        locks = msgspec.convert(body, ss.LockParams).locks
+        return [lock for lock in locks if await self._restic.has_ended(lock)]
 
     async def _clean(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
         keep = msgspec.convert(body, ss.CleanParams).keep

@@ -79,7 +79,7 @@ class SnapshotsApi:
         from swarmpy.api.snapshots.settings import restic_of
         from swarmpy.model.snapshots import host_of
         from swarmpy.plan.admission.snapshots import NOT_CONFIGURED
-        from swarmpy.ports.restic import ResticError
+        from swarmpy.ports.restic import IncompleteListingError, ResticError
         from swarmpy.streams.snapshot_repository import manifests
 
         state, found, problem = await self._context.control().read_state(), None, ""
@@ -89,6 +89,8 @@ class SnapshotsApi:
             found = manifests(
                 await restic_of(self._context).snapshots(settings.repository, host_of(state.cluster.id))
             )
+        except IncompleteListingError as error:
+            found, problem = manifests(error.readable), str(error)
         except ResticError as error:
             problem = str(error)
         now = self._context.clock.now()

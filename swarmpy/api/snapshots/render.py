@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.snapshots import schedule, status
@@ -27,6 +28,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
         "exclude": item.exclude,
         "freeze_timeout": item.freeze_timeout or schedule.DEFAULT_FREEZE_TIMEOUT,
         "command_timeout": item.command_timeout or schedule.DEFAULT_COMMAND_TIMEOUT,
+        "verify_weeks": item.verify_weeks or DEFAULT_VERIFY_WEEKS,
         "suspended": item.suspended,
         "next_at": _time(schedule.due_at(now, state)),
         "last_complete_at": _time(complete.started_at if complete else 0),

@@ -39,6 +39,7 @@ class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     exclude: tuple[str, ...] | None = None
     freeze_timeout: int | None = None
     command_timeout: int | None = None
+    verify_weeks: int | None = None
     resume: bool = False
     test: bool = False
     force: bool = False
@@ -62,7 +63,7 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
     same = old is not None and given.get("location", old.repository.location) == old.repository.location
     repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
     base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
-    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout")
+    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout", "verify_weeks")
     changes = {name: value for name in names if (value := getattr(update, name)) is not None}
     if update.keep:
         changes["keep"] = {"last": DEFAULT_KEEP_LAST} | update.keep

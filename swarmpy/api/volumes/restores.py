@@ -11,13 +11,13 @@ from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, error_from_name
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Repository, Volume
-from swarmpy.model.snapshots import Manifest, host_of
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.plan.volumes.moves import next_tasks
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import ControlPlane
-from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.ports.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.snapshot_repository import manifests, read_manifest
 from swarmpy.streams.volume_move import wait_running
@@ -43,7 +43,10 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
 
     Raises ClusterError or ResticError.
     """
-    stored = manifests(await restic.snapshots(repository))
+    try:
+        stored = manifests(await restic.snapshots(repository))
+    except IncompleteListingError as error:
+        return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
     latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
     clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
     own = [item for item in stored if not cluster_id or item.host == host_of(cluster_id)]
@@ -59,6 +62,21 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
     if not earlier:
         raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
     return await read_manifest(restic, repository, earlier[-1].id)
+
+
+def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:
+    """Return the manifest that began at `at`. Which one is the latest is unknown, so the user must choose."""
+    own = [item for item in manifests(error.readable) if not cluster_id or item.host == host_of(cluster_id)]
+    named = [item for item in own if at is not None and f"started={at // SECOND}" in item.tags]
+    if len({item.host for item in named}) == 1:
+        return named[-1]
+    times = [int(text) for item in own for text in item.values("started") if text.isdecimal()]
+    if not times:
+        raise error
+    raise FailedPrecondition(
+        f"{error}. A newer snapshot may be among them. To go on with a readable one, give its exact time; "
+        f"the latest is --at {short_time(times[-1] * SECOND)}"
+    )
 
 
 async def run_request(control: ControlPlane, command: RestoreVolumes, emit: Emit) -> None:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.objects import Node, Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, host_of, tags_of
+from swarmpy.model.snapshots import CLUSTER, Manifest, ResticSnapshot, SavedCluster, host_of, tags_of
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
@@ -21,6 +21,7 @@ from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.snapshots import selection
 from swarmpy.plan.snapshots.manifest import Results, conclude
 from swarmpy.plan.snapshots.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
+from swarmpy.plan.snapshots.status import latest_stored
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.restic import Restic, ResticError
@@ -28,7 +29,7 @@ from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.cluster_snapshot import save_cluster
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 from swarmpy.streams.snapshot_nodes import remove_copies
-from swarmpy.streams.snapshot_repository import manifests, read_manifest, write_manifest
+from swarmpy.streams.snapshot_repository import manifests, read_manifest, tolerant_listing, write_manifest
 from swarmpy.streams.volume_copy import OpenStream, find_volumes
 
 MAX_ATTEMPTS = 3
@@ -71,6 +72,9 @@ class Capture:
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By node ID. A node works on one group at a time, apart from snapshot commands."""
         self._previous: Manifest | None = None
+        self._previous_id = ""
+        self._listed: dict[str, ResticSnapshot] = {}
+        """What any listing of this attempt had, so that one that lacks something drops no entry."""
         self._parents = defaultdict[str, dict[str, ss.Parent]](dict)
         """By node ID and volume name."""
         self._opened = asyncio.Event()
@@ -88,7 +92,7 @@ class Capture:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         self._activities[""] = "writing the manifest"
-        stored = await self._restic.snapshots(self._repository, self._host)
+        stored = await self._read_repository()
         now = self._resources.clock.now()
         manifest, run = conclude(now, self._state, self._run, results, self._previous, stored)
         run = replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
@@ -109,12 +113,22 @@ class Capture:
         problems = await ask_each(self._state.nodes, ask)
         return {**listings, **problems}
 
+    async def _read_repository(self) -> list[ResticSnapshot]:
+        """Return the restic snapshots, oldest first, and read the newest manifest among them."""
+        last = latest_stored(self._state)
+        needs = self._previous_id or (last.restic_id if last else "")
+        for item in await tolerant_listing(self._restic, self._repository, self._host, needs=needs):
+            if item.tags or item.id not in self._listed:
+                self._listed[item.id] = item
+        stored = sorted(self._listed.values(), key=lambda item: (item.time, item.id))
+        if (found := manifests(stored)) and found[-1].id != self._previous_id:
+            self._previous_id = found[-1].id
+            self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
+        return stored
+
     async def _open_and_save_cluster(self, results: Results) -> None:
         self._activities[""] = "opening the repository"
-        stored = await self._restic.snapshots(self._repository, self._host)
-        if found := manifests(stored):
-            self._previous = await read_manifest(self._restic, self._repository, found[-1].id)
-        present = {item.id for item in stored}
+        present = {item.id for item in await self._read_repository()}
         for entry in self._previous.volumes if self._previous else ():
             if entry.restic_id in present:
                 self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)

@@ -18,13 +18,14 @@ from swarmpy.manager.store import Store
 from swarmpy.model.commands import AnyCommand, RecordSnapshot, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import random_id
-from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import MANIFEST, host_of
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.snapshots import retention, schedule
+from swarmpy.plan.snapshots import retention, schedule, verification
 from swarmpy.ports.restic import ResticError
 from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.snapshot_repository import manifests, read_manifest
+from swarmpy.streams.snapshot_locks import clear_locks
+from swarmpy.streams.snapshot_repository import forget_in_order, manifests, read_manifest
 
 logger = logging.getLogger(__name__)
 
@@ -74,10 +75,16 @@ class SnapshotDriver:
         if settings is not None and run is not None:
             await self._supervise(run, settings)
         elif 0 < (due := schedule.due_at(now, state)) <= now:
-            run = Snapshot(id=random_id(self._resources.entropy.token), scheduled=True, requested_at=now)
-            await self._submit(StartSnapshot(snapshot=run))
+            await self._start(requested_at=now, verify=False)
+        elif requested_at := verification.due(now, state):
+            await self._start(requested_at=requested_at, verify=True)
         else:
             await self._wait(min(CLOCK_INTERVAL, (due - now) / SECOND) if due else CLOCK_INTERVAL)
+
+    async def _start(self, *, requested_at: int, verify: bool) -> None:
+        key = random_id(self._resources.entropy.token)
+        run = Snapshot(id=key, verify=verify, scheduled=True, requested_at=requested_at)
+        await self._submit(StartSnapshot(snapshot=run))
 
     async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
         """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
@@ -104,17 +111,22 @@ class SnapshotDriver:
         else:
             run = replace(run, state="running", started_at=self._clock.now(), attempts=run.attempts + 1)
             await self._record(run)
-            report = partial(activities.__setitem__, "")
-            work = asyncio.create_task(
-                self._verify(run, settings, report)
-                if run.verify
-                else Capture(self._resources, self._store.state, run, settings, activities).run()
-            )
+            work = asyncio.create_task(self._work(run, settings, activities))
             run = await self._follow(run, work, activities)
         await self._record(replace(run, ended_at=self._clock.now(), progress=""))
         log = logger.info if run.state == "complete" else logger.warning
         phrase = "snapshot verification" if run.verify else "snapshot"
         log("%s ended: id=%s state=%s errors=%r", phrase, run.id, run.state, "; ".join(run.errors))
+
+    async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
+        activities[""] = "opening the repository"
+        await self._clear_locks(settings.repository)
+        if run.verify:
+            return await self._verify(run, settings, partial(activities.__setitem__, ""))
+        return await Capture(self._resources, self._store.state, run, settings, activities).run()
+
+    async def _clear_locks(self, repository: Repository) -> None:
+        await clear_locks(self._resources.open_stream, self._restic, repository, self._store.state.nodes)
 
     async def _follow(
         self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
@@ -144,8 +156,10 @@ class SnapshotDriver:
         stored = await self._restic.snapshots(settings.repository, self._host())
         if not (found := manifests(stored)):
             raise ResticError("the repository has no snapshot of this cluster: run 'swarmpy snapshot create'")
-        report("reading the repository")
-        await self._restic.check(settings.repository, lambda text: report(f"reading the repository ({text})"))
+        part = verification.part_of(self._store.state, run)
+        doing = "reading the repository" if part == (1, 1) else f"reading part {part[0]} of {part[1]}"
+        report(doing)
+        await self._restic.check(settings.repository, lambda text: report(f"{doing} ({text})"), part)
         await read_manifest(self._restic, settings.repository, found[-1].id)
         errors = tuple(retention.missing_parts(stored)[-5:])
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
@@ -154,13 +168,16 @@ class SnapshotDriver:
         repository, host, now = settings.repository, self._host(), self._clock.now()
         try:
             stored, expired = await self._restic.snapshots(repository, host), []
+            if not any(item.id.startswith(run.restic_id) for item in stored):
+                raise ResticError("the repository's listing lacks the snapshot that was just stored")
             if settings.keep:
                 expired = await self._restic.expired(repository, settings.keep, host=host, tag=MANIFEST)
             await self._record(run)  # proves that no later leader had stored anything when this was listed
             done, volumes = replace(run, retention="done"), self._store.state.restoring_volumes()
             restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
             if doomed := retention.removable(now, stored, expired, restoring):
-                await self._restic.forget(repository, doomed)
+                await self._clear_locks(repository)
+                await forget_in_order(self._restic, repository, stored, doomed)
                 if retention.is_prune_due(now, self._store.state):
                     await self._restic.prune(repository)
                     done = replace(run, retention="pruned")

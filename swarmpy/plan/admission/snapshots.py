@@ -64,6 +64,10 @@ def check_settings(settings: SnapshotSettings) -> None:
         raise InvalidArgument("invalid freeze timeout: use a duration from 100ms to 5m")
     if settings.command_timeout and not SECOND <= settings.command_timeout <= MAX_COMMAND_TIMEOUT:
         raise InvalidArgument("invalid command timeout: use a duration from 1s to 24h")
+    if not -1 <= settings.verify_weeks <= restic.MAX_VERIFY_WEEKS:
+        raise InvalidArgument(
+            f"invalid number of weeks for the verification: use 1 to {restic.MAX_VERIFY_WEEKS}"
+        )
     valid = (0 < len(pattern) <= MAX_PATTERN_LENGTH and pattern.isprintable() for pattern in settings.exclude)
     if len(settings.exclude) > MAX_PATTERNS or not all(valid):
         raise InvalidArgument(
@@ -90,7 +94,9 @@ def _start(state: ClusterState, snapshot: Snapshot) -> tuple[list[Change], c.Res
     if settings.suspended and not snapshot.verify:
         raise FailedPrecondition(SUSPENDED)
     for other in state.snapshots:
-        if other.state == "queued" and other.verify == snapshot.verify and not snapshot.scheduled:
+        reads_a_part = other.verify and other.scheduled
+        is_alike = other.verify == snapshot.verify and not reads_a_part
+        if other.state == "queued" and is_alike and not snapshot.scheduled:
             return [], c.Result(id=other.id)
     return [Put(snapshot, "requested")], c.Result(id=snapshot.id)
 

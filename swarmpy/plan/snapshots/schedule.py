@@ -40,7 +40,8 @@ def due_at(now: int, state: ClusterState) -> int:
     settings = settings_of(state)
     if settings is None or settings.suspended:
         return 0
-    begun = (settings.since, *(item.requested_at for item in state.snapshots if item.scheduled))
+    scheduled = (item for item in state.snapshots if item.scheduled and not item.verify)
+    begun = (settings.since, *(item.requested_at for item in scheduled))
     return next_after(settings, max((time for time in begun if time < now + MAX_GRACE), default=0))
 
 

@@ -11,7 +11,7 @@ from itertools import count
 from typing import Any
 
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.snapshots import Lock, ResticSnapshot
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports.live_volumes import Writer
 from swarmpy.ports.restic import ResticError, Saved
@@ -86,6 +86,13 @@ class SimRestic:
 
     async def prune(self, _repository: Repository) -> None:
         """Do nothing."""
+
+    async def check(self, _repository: Repository, *_: Any) -> None:
+        """Find no damage."""
+
+    async def locks(self, _repository: Repository) -> list[Lock]:
+        """Return no locks."""
+        return []
 
 
 def frozen_containers(program_state: dict[str, Any]) -> set[str]:

@@ -14,7 +14,7 @@ from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.plan.admission import snapshots as admission
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.snapshots import snapshot_problems
-from swarmpy.plan.snapshots import retention, schedule, selection, status
+from swarmpy.plan.snapshots import retention, schedule, selection, status, verification
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -67,6 +67,31 @@ def test_failures_never_push_the_last_good_snapshot_out_of_the_history():
     assert status.protections(NOON, state)["db", "n"].entry.taken_at == NOON
 
 
+def test_weekly_verifications_read_every_part_and_never_go_past_a_failure():
+    def verify(state, now, *errors):
+        run = Snapshot(
+            id=f"v{now}", verify=True, scheduled=True, requested_at=verification.due(now, state), ended_at=now,
+            state="failed" if errors else "complete", errors=errors,
+        )  # fmt: skip
+        assert run.requested_at
+        state = state.with_changes([Put(run)], state.version + 1, state.at + 1)
+        assert run.requested_at < now or not verification.due(now, state)
+        assert schedule.due_at(now, state) == NOON + HOUR, "it does not count as a snapshot"
+        return state, verification.part_of(state, run)
+
+    state, now, parts = state_with(GOOD), NOON, []
+    assert not verification.due(now, state)
+    for _ in range(12):
+        state, part = verify(state, now := now + verification.WEEK)
+        parts.append(part)
+    assert sorted(parts) == [(number, 12) for number in range(1, 13)]
+    state, damaged = verify(state, now := now + verification.WEEK, "damaged")
+    assert "Verification failed" in summary(now, state)[1]
+    assert verify(state, now + verification.WEEK)[1] == damaged
+    for changes in ({"verify_weeks": -1}, {"suspended": True}):
+        assert not verification.due(now, state_with(GOOD, settings=replace(SETTINGS, **changes)))
+
+
 def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_container():
     user = (VolumeContainer(id="one", name="one", running=True),)
     listing = [
@@ -117,6 +142,7 @@ def test_retention_keeps_what_a_manifest_or_a_restore_needs():
         (Update(schedule="hourly"), "invalid schedule"),
         (Update(keep={"daily": 0}), "invalid retention"),
         (Update(freeze_timeout=HOUR), "invalid freeze timeout"),
+        (Update(verify_weeks=257), "invalid number of weeks"),
         (Update(command_timeout=-1), "invalid command timeout"),
     ],
 )

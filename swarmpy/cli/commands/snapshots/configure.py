@@ -10,7 +10,7 @@ from swarmpy.cli.format.output import align_columns, echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.model.labels.cron import parse_timezone
-from swarmpy.model.restic import format_keep, parse_keep
+from swarmpy.model.restic import MAX_VERIFY_WEEKS, format_keep, parse_keep
 
 SETTINGS = "/swarmpy/v1/snapshot-settings"
 TIMEOUT = 900.0
@@ -52,6 +52,7 @@ def _read_update(parsed: ParsedArgs) -> dict[str, Any]:
     for flag, field, parse in (
         ("keep", "keep", _parse_policy),
         ("schedule-timezone", "timezone", parse_timezone),
+        ("verify-weeks", "verify_weeks", _parse_weeks),
     ):
         try:
             if parsed.has(flag):
@@ -70,6 +71,14 @@ def _parse_policy(text: str) -> dict[str, int]:
     return {} if text == "all" else parse_keep(text)
 
 
+def _parse_weeks(text: str) -> int:
+    if text == "none":
+        return -1
+    if not text.isdecimal() or not 1 <= int(text) <= MAX_VERIFY_WEEKS:
+        raise ValueError(f'use a number from 1 to {MAX_VERIFY_WEEKS}, or "none"')
+    return int(text)
+
+
 def _disable(client: Client, parsed: ParsedArgs) -> int:
     if others := sorted(parsed.given - {"disable", "host"}):
         raise CommandError(f"--disable cannot be combined with --{others[0]}")
@@ -83,6 +92,7 @@ def _describe(settings: dict[str, Any]) -> list[str]:
     schedule = f"{settings['schedule']} ({settings['timezone']})" if settings["schedule"] else "none"
     last = time_ago(settings["last_complete_at"]) if settings["last_complete_at"] else "never"
     following = (settings["next_at"] or "")[:16].replace("T", " ") + " UTC" if settings["next_at"] else "none"
+    weeks = settings.get("verify_weeks", -1)
     rows = [
         ["Repository:", settings["location"]],
         ["Schedule:", schedule],
@@ -90,6 +100,7 @@ def _describe(settings: dict[str, Any]) -> list[str]:
         ["Exclude:", ", ".join(settings["exclude"]) or "none"],
         ["Freeze timeout:", go_duration(settings["freeze_timeout"])],
         ["Command timeout:", go_duration(settings["command_timeout"])],
+        ["Verify:", f"1/{weeks} of the data each week" if weeks > 0 else "on request only"],
         ["Last complete:", last + (" (overdue)" if settings["overdue"] else "")],
         ["Next:", "suspended since the restore: use --resume" if settings["suspended"] else following],
     ]

@@ -154,7 +154,5 @@ def ls(parsed: ParsedArgs) -> int:
     elif reply["settings"]["overdue"]:
         warn("Warning: a complete snapshot is overdue")
     if reply["error"]:
-        raise CommandError(
-            f"only recent attempts are listed, because the repository cannot be read: {reply['error']}"
-        )
+        raise CommandError(f"the list is incomplete, because the repository cannot be read: {reply['error']}")
     return 0

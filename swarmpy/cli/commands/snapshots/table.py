@@ -63,6 +63,11 @@ GROUP = CommandGroup(
                 Flag("schedule", STRING, 'Cron schedule, such as @hourly, or "none" (default @daily)'),
                 Flag("schedule-timezone", STRING, "IANA time zone of the schedule (default UTC)"),
                 Flag("test", BOOL, "Test the repository from every node, even if it is unchanged"),
+                Flag(
+                    "verify-weeks",
+                    STRING,
+                    'Read the repository back in this many weekly parts, or "none" (default 12)',
+                ),
             ),
         ),
         Command(
