@@ -82,7 +82,11 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
     endpoint, item = _endpoint(item), item.requested
     if item.held is not None:
         result["HeldSince"] = timestamp(item.held.since)
-    result["Spec"] = service_with_defaults(json.loads(item.spec)) if defaults else _raw(item.spec)
+    if item.shared_volumes:
+        result["SharedVolumes"] = sorted(item.shared_names)
+    result["Spec"] = (
+        service_with_defaults(json.loads(item.spec), item.shared_names) if defaults else _raw(item.spec)
+    )
     if item.previous_spec:
         result["PreviousSpec"] = _raw(item.previous_spec)
     result["Endpoint"] = endpoint

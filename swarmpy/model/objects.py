@@ -593,6 +593,17 @@ class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
 
+SharingReason = Literal["label", "writer", "replicas"]
+"""The affinity `shared`, another service that writes to the volume, or several replicas now or earlier."""
+
+
+class SharedVolume(StrictStruct, frozen=True, gc=False):
+    """A volume that a service's tasks use together, on one node."""
+
+    name: str
+    reason: SharingReason
+
+
 class Service(Object, frozen=True, kw_only=True, tag="service"):
     """A service.
 
@@ -624,11 +635,28 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     rolled_back_at: int = 0
     """When it was rolled back while held services waited for it (cluster time, ns); 0 after an update."""
     canary: Canary | None = None
+    shared_volumes: tuple[SharedVolume, ...] = ()
+    """Sorted by name; see plan/volumes/inference.py."""
 
     @property
     def view(self) -> ServiceSpec:
         """Typed view of the spec."""
         return service_view(self.spec)
+
+    @property
+    def shared_names(self) -> frozenset[str]:
+        """The names of `shared_volumes`."""
+        return frozenset(item.name for item in self.shared_volumes)
+
+    @property
+    def update_order(self) -> str:
+        """The effective order of updates and drains. The spec alone does not tell."""
+        return self.view.order_of(self.view.update_config, self.shared_names)
+
+    @property
+    def rollback_order(self) -> str:
+        """The effective order of rollbacks."""
+        return self.view.order_of(self.view.rollback_config, self.shared_names)
 
     @property
     def active_canary(self) -> Canary | None:

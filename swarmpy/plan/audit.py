@@ -419,7 +419,7 @@ def _named_object(state: ClusterState, old: Any, new: Any) -> Iterator[AuditEntr
 
 def _service_spec(service: Service) -> ServiceSpec:
     """Return the spec with its defaults. Clients send back those that they were shown, which is no change."""
-    spec = service_with_defaults(parse_spec(service.spec))
+    spec = service_with_defaults(parse_spec(service.spec), service.shared_names)
     if service.view.mode.api_name == "replicated":
         spec["Mode"] = {"Replicated": {"Replicas": service.view.replicas}}
     return convert_spec(ServiceSpec, spec)

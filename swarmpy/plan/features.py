@@ -78,6 +78,7 @@ DISKS = Feature("disk thresholds and log defaults", 2)
 TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
 ACME_ACCOUNTS = Feature("--acme-agree and external account bindings", 3)
+SHARED_VOLUMES = Feature("shared volumes", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
@@ -113,7 +114,8 @@ def used_by_template(template: TaskTemplate) -> list[Feature]:
 
 def used_by_affinity(labels: Mapping[str, str]) -> list[Feature]:
     """Return the features that the volume affinity of a service or a cluster spec uses."""
-    return [AUTO_AFFINITY] if labels.get(volumes.LABEL) == volumes.AUTO else []
+    used = {volumes.AUTO: [AUTO_AFFINITY], volumes.SHARED: [SHARED_VOLUMES]}
+    return used.get(labels.get(volumes.LABEL, ""), [])
 
 
 def used_by_routes(spec: ServiceSpec) -> list[Feature]:

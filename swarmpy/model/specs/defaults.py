@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from swarmpy.model.specs.base import SECOND, compact_json
@@ -11,12 +11,14 @@ from swarmpy.model.specs.service import service_view
 Json = dict[str, Any]
 
 
-def service_with_defaults(spec: Json) -> Json:
-    """Fill in Docker's defaults for unset fields of a service spec, in place, and return it."""
+def service_with_defaults(spec: Json, shared: Collection[str] = ()) -> Json:
+    """Fill in Docker's defaults for unset fields of a service spec, in place, and return it. `shared` names
+    the service's shared volumes.
+    """
     view = service_view(compact_json(spec))
-    order = view.default_order
+    order = view.default_order(shared)
     # A client may send these back. An explicit rollback would also apply after a migration.
-    update_action = "pause" if view.may_write_alone else view.update.failure_action
+    update_action = "pause" if view.may_write_alone(shared) else view.update.failure_action
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:

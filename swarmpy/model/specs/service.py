@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -12,6 +13,7 @@ from swarmpy.model.specs.task import NetworkAttachment, TaskTemplate
 
 if TYPE_CHECKING:
     from swarmpy.model.labels.routes import Route
+    from swarmpy.model.specs.container import Mount
 
 
 class Replicated(Spec, frozen=True):
@@ -132,7 +134,9 @@ class ServiceSpec(Spec, frozen=True):
 
     @property
     def update(self) -> UpdateConfig:
-        """The effective update configuration (default: one task at a time)."""
+        """The effective update configuration (default: one task at a time). Its order holds only without
+        shared volumes: read `Service.update_order`.
+        """
         return self._effective(self.update_config, "rollback" if self.routes else "pause")
 
     @property
@@ -144,7 +148,7 @@ class ServiceSpec(Spec, frozen=True):
         config = config or UpdateConfig(parallelism=1)
         return msgspec.structs.replace(
             config,
-            order=config.order or self.default_order,
+            order=config.order or self.default_order(),
             failure_action=config.failure_action or failure_action,
         )
 
@@ -153,25 +157,31 @@ class ServiceSpec(Spec, frozen=True):
         """Whether the user chose what a failed update does."""
         return bool(self.update_config and self.update_config.failure_action)
 
-    @property
-    def may_write_alone(self) -> bool:
-        """Whether its tasks write to a volume or bind mount, and never overlap in an update."""
+    def private_mounts(self, shared: Collection[str]) -> list[Mount]:
+        """Return the writable volumes and bind mounts, except for the volumes named in `shared`."""
         mounts = self.task_template.container.mounts
-        return self.update.order == "stop-first" and any(one.source and not one.read_only for one in mounts)
+        return [one for one in mounts if one.source and not one.read_only and one.source not in shared]
 
-    @property
-    def default_order(self) -> str:
+    def may_write_alone(self, shared: Collection[str]) -> bool:
+        """Return whether its tasks have private mounts, and never overlap in an update."""
+        order = self.order_of(self.update_config, shared)
+        return order == "stop-first" and bool(self.private_mounts(shared))
+
+    def order_of(self, config: UpdateConfig | None, shared: Collection[str]) -> str:
+        """Return the order that `config` sets, or else the default."""
+        return config.order if config is not None and config.order else self.default_order(shared)
+
+    def default_order(self, shared: Collection[str] = ()) -> str:
         """Swarm's stop-first, except where routes would go unanswered and two tasks can safely overlap."""
-        return "start-first" if self.routes and not self.may_be_exclusive else "stop-first"
+        return "start-first" if self.routes and not self.may_be_exclusive(shared) else "stop-first"
 
-    @property
-    def may_be_exclusive(self) -> bool:
-        """Whether a task has files, devices or a host port that it may be unable to share with another."""
+    def may_be_exclusive(self, shared: Collection[str]) -> bool:
+        """Return whether a task has files, devices or a host port that it may be unable to share."""
         from swarmpy.model.labels.devices import FLAGS
 
         container = self.task_template.container
         return (
-            any(mount.source and not mount.read_only for mount in container.mounts)
+            bool(self.private_mounts(shared))
             or not FLAGS.keys().isdisjoint(container.labels)
             or any(port.publish_mode == "host" for port in self.ports)
         )

@@ -41,7 +41,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
     if state.cluster is not None:
         raise FailedPrecondition("this cluster is already initialised")
     validate_spec(command.cluster.spec)
-    affinity.check_label(state, command.cluster.view.labels)
+    affinity.check_default(state, command.cluster.view.labels)
     _check_routes(state, command.cluster.spec)
     validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
     spec = compact_json({"Role": "manager", "Availability": command.availability})
@@ -112,7 +112,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
     if command.version != cluster.version:
         raise OutOfSequence
     validate_spec(command.spec)
-    affinity.check_label(state, swarm_view(command.spec).labels)
+    affinity.check_default(state, swarm_view(command.spec).labels)
     _check_routes(state, command.spec)
     updated = replace(
         cluster,

@@ -107,7 +107,7 @@ def placement_warnings(state: ClusterState, old: Service | None, new: Service) -
             f"service {new.name}: {what} at present ({room.reason}); tasks will wait until a node fits: "
             f"see 'swarmpy explain {new.name}'"
         )
-    elif replaced and own and mode.rolling and new.view.update.order == "start-first":
+    elif replaced and own and mode.rolling and new.update_order == "start-first":
         spare = wanted if mode.per_node else 1
         room = capacity.estimate(state, sample, spare, nodes, lambda task: task.desired > TaskState.RUNNING)
         if room.count < spare:

@@ -32,6 +32,7 @@ from swarmpy.plan.admission import (
     images,
     limits,
     placement,
+    shared_volumes,
     single_writer,
     validate,
 )
@@ -78,8 +79,10 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
+    service = shared_volumes.infer(state, None, service)
     obstacles.check(state, None, service)
-    return [Put(holds.hold_start(now, service), "service create")], Result(
+    created = Put(holds.hold_start(now, service), "service create")
+    return [*shared_volumes.record_use(state, service), created], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
     )
 
@@ -94,18 +97,21 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     if command.rollback == "previous":
         _read_update(state, service, command)
         rolled_back = holds.note_rollback(now, state, _apply_rollback(now, state, service))
-        return [Put(rolled_back, "service rollback")], Result(
+        rolled_back = shared_volumes.infer(state, service, rolled_back)
+        return [*shared_volumes.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
+    updated = shared_volumes.infer(state, service, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
+    stored = replace(stored, shared_volumes=updated.shared_volumes)
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
-    return [Put(stored, "service update")], Result(
+    return [*shared_volumes.record_use(state, updated), Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, count, islice
 
-from swarmpy.model.labels.volumes import AUTO, LABEL, NONE, PREFERRED
+from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -17,7 +17,7 @@ from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volumes import affinity, anonymous
 from swarmpy.plan.volumes.copies import start_elsewhere
-from swarmpy.plan.volumes.homes import allows, find_home
+from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -95,7 +95,7 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
     for slot in islice(chain(sorted(replaced), added), MAX_SLOTS):
         task = _sample(state, new, slot)
         home = find_home(state, task, new)
-        pinned = affinity.is_pinned(state, new, task)
+        pinned = is_pinned(state, new, task)
         if home is not None and home.elsewhere and pinned:
             where, other = (
                 located(state, (item.name for item in home.volumes), home.node_id),
@@ -111,7 +111,7 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
         if node is not None and obstacle_to_moving(planned, names[0], node) == "":
             yield f"volume {listed(names)} moves with {user_of(task).name}: node {node.hostname} {obstacle}"
             continue
-        beside_old = obstacle == NO_ROOM and slot in live and new.view.update.order == "start-first"
+        beside_old = obstacle == NO_ROOM and slot in live and new.update_order == "start-first"
         outcome = (
             "waits until it can run there"
             if pinned or beside_old
@@ -130,7 +130,9 @@ def _overlaps(service: Service | None) -> bool:
 
 def _shared_in_update(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     writable = (mount for mount in volume_mounts(spec_parts(new.spec)[0]) if not mount.read_only)
-    names = sorted({mount.source for mount in writable if is_local(requested_volume(mount))})
+    names = sorted(
+        {mount.source for mount in writable if is_local(requested_volume(mount))} - new.shared_names
+    )
     unchanged = old is not None and _overlaps(old) and old.spec_version == new.spec_version
     same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != NONE
     if not _overlaps(new) or unchanged:
@@ -141,7 +143,7 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
         yield (
             f"the old task stops before the new one starts, despite start-first, because only one may write "
             f"to volume {listed(exclusive)}: if the application can share its files, set --volume-affinity "
-            "preferred"
+            "shared"
         )
     elif names and same_node:
         yield (
@@ -169,7 +171,7 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
     added = {
         item.target for item in filter(anonymous.holds_data, new.view.task_template.container.mounts)
     } - before
-    if added and affinity.affinity_of(state, new) == AUTO:
+    if added and affinity.is_automatic(state, new):
         yield (
             f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
             "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
@@ -204,7 +206,7 @@ def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[s
             if meets and is_same_program(task, _sample(state, other, 1)):
                 yield (
                     f"service {other.name} runs the same program on volume {name}, so only one of the two "
-                    "starts: remove one, or set --volume-affinity preferred on both"
+                    "starts: remove one, or set --volume-affinity shared on both if they can share the files"
                 )
 
 

@@ -9,6 +9,7 @@ from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
+from swarmpy.plan.admission.shared_volumes import sharing_warnings
 from swarmpy.plan.admission.single_writer import scaling_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
@@ -67,6 +68,7 @@ CHECKS: tuple[Check, ...] = (
     limit_warnings,
     placement_warnings,
     volume_warnings,
+    sharing_warnings,
     scaling_warnings,
     _lost_image_volumes,
     dependency_warnings,

@@ -46,6 +46,7 @@ from swarmpy.plan.scheduler.explain import (
 from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
 from swarmpy.plan.snapshots.notes import snapshot_notes
+from swarmpy.plan.volumes.inference import sharing_notes
 from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.snapshot import ClusterState
@@ -66,6 +67,7 @@ FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...]
     snapshot_notes,
     hold_notes,
     canary_notes,
+    sharing_notes,
     _route_notes,
 )
 """For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""

@@ -59,7 +59,7 @@ def start_moves(now: int, state: ClusterState, service: Service, slot_index: Slo
     config, paced = service.view.update, moves.move_timeout(service.view.labels) > 0
     if queued and paced and config.parallelism:
         limit = min(limit, max(0, config.parallelism - sum(map(waits.is_busy, slot_index.slots.values()))))
-    overlap = paced and config.order == "start-first"
+    overlap = paced and service.update_order == "start-first"
     changes = [
         change for slot in queued[:limit] for change in _move(now, state, service, slot, overlap=overlap)
     ]

@@ -15,14 +15,13 @@ import msgspec
 
 from swarmpy.model import ids
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import anonymous
-from swarmpy.plan.volumes.affinity import affinity_of
+from swarmpy.plan.volumes.affinity import is_automatic
 from swarmpy.state.snapshot import ClusterState
 
 MESSAGE_CREATED = "created"
@@ -143,7 +142,7 @@ def new_task(
     )
     template, endpoint = spec_parts(service.spec)
     job = service.view.mode.api_name if service.view.is_job else ""
-    if '"Mounts"' in template and not job and affinity_of(state, service) == AUTO:
+    if '"Mounts"' in template and not job and is_automatic(state, service):
         template = anonymous.with_names(template, service.name)
     task_id, count = "", 0
     while not task_id or task_id in state.tasks:

@@ -95,8 +95,8 @@ def effective_config(service: Service) -> UpdateConfig:
         ROLLBACK_STARTED,
         update_failures.ROLLBACK_PAUSED,
     ):
-        return service.view.rollback
-    return service.view.update
+        return msgspec.structs.replace(service.view.rollback, order=service.rollback_order)
+    return msgspec.structs.replace(service.view.update, order=service.update_order)
 
 
 def _update_slot(

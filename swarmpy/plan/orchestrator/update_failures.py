@@ -99,8 +99,8 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
         if names := exclusive_volumes(state, service, task):
             return f"volume {min(names)}"
         # The affinity of an upgraded cluster protects no volume, and none protects a bind mount.
-        if service.view.may_write_alone and has_one_replica(service):
-            mount = next(one for one in container.mounts if one.source and not one.read_only)
+        if service.view.may_write_alone(service.shared_names) and has_one_replica(service):
+            mount = service.view.private_mounts(service.shared_names)[0]
             return mount.source if mount.type == "bind" else f"volume {mount.source}"
     return ""
 

@@ -230,6 +230,7 @@ class PlannerCache:
             cached.set_service(after)
             spec_changed = before.spec_version != after.spec_version or before.spec != after.spec
             spec_changed |= before.awaits_start != after.awaits_start
+            spec_changed |= before.shared_volumes != after.shared_volumes
             # The history that the reaper keeps depends on both.
             history_affected = spec_changed or before.update != after.update
             self._mark_dirty(key, cached, tuple(cached.slot_index.unwanted) if history_affected else ())

@@ -39,7 +39,7 @@ from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volumes import holds, records, relocation
+from swarmpy.plan.volumes import holds, inference, records, relocation
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
@@ -259,6 +259,7 @@ STEPS = (
     Step(unrecorded=records.record),
     Step(cluster=records.drop_lost),
     Step(cluster=release.plan),
+    Step(cluster=inference.plan),
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),

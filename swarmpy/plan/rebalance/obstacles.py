@@ -82,7 +82,7 @@ def _mount_obstacle(service: Service, mount: Mount) -> str:
         return f"each task has an anonymous volume at {mount.target}"
     if is_local(requested_volume(mount)):
         return f"volume {mount.source} is local to each node (see 'swarmpy volume move')"
-    if not mount.read_only and service.view.update.order != "start-first":
+    if not mount.read_only and service.update_order != "start-first":
         return (
             f"the old and the new task would both write to volume {mount.source} (if that is safe, set "
             "--update-order start-first)"

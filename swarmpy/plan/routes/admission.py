@@ -124,9 +124,10 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
         return
     spec = new.view
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
-    overlaps = spec.update.order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
+    overlaps = new.update_order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
     if old.spec_version != new.spec_version and at_once and not overlaps:
-        condition = "if two tasks can share its mounts, devices and ports, " if spec.may_be_exclusive else ""
+        is_exclusive = spec.may_be_exclusive(new.shared_names)
+        condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
         yield (
             "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
             f"{condition}use --update-order start-first, or more replicas"

@@ -25,9 +25,9 @@ from swarmpy.plan.scheduler.filters import (
     placement_requirements,
 )
 from swarmpy.plan.scheduler.volume_queue import ANY, Dependency
-from swarmpy.plan.volumes import restores, sharing, survey, waits
-from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes, is_pinned
-from swarmpy.plan.volumes.homes import allows, find_home, home_node_id
+from swarmpy.plan.volumes import restores, shared, sharing, survey, waits
+from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes
+from swarmpy.plan.volumes.homes import allows, find_home, home_node_id, is_pinned
 from swarmpy.plan.volumes.mounts import (
     is_external,
     is_local,
@@ -77,6 +77,8 @@ class VolumePlacement:
         self._occupants: dict[str, _Occupants] = {}
         self._placed: dict[str, list[Task]] = {}
         """The tasks that have a node, including those of this pass, by service ID."""
+        self._shared_on: dict[str, str] = {}
+        """The node of each shared volume that was looked up or placed in this pass, or ""."""
 
     def decide(self, task: Task, required: Requirements) -> Decision:
         """Return the node for the task, the nodes to choose from, or what it must wait for. None means that
@@ -108,6 +110,9 @@ class VolumePlacement:
         """Account for a task that was assigned in this pass."""
         self._occupants_of(task.node_id).with_volumes.append(task)
         self._placed_of(task.service_id).append(task)
+        for name in shared.followed_volumes(self._state, self._state.services.get(task.service_id), task):
+            if not self._node_of(name) and shared.writes_to(self._state, task, name):
+                self._shared_on[name] = task.node_id
 
     def dependencies(self, task: Task, decision: Decision) -> set[Dependency]:
         """Return everything that `decide` reads for the task, except for the cluster object and the services
@@ -119,6 +124,7 @@ class VolumePlacement:
         volumes += [*state.held_volumes(), *(item for name in names for item in state.volumes_named(name))]
         service = state.services.get(task.service_id)
         is_shared = service is not None and any(sharing.partners(state, service))
+        is_shared = is_shared or bool(shared.followed_volumes(state, service, task))
         reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
         return {
             ("service", task.service_id),
@@ -148,7 +154,7 @@ class VolumePlacement:
         names = sorted(name for name, key in places.items() if key == node_id)
         if node_id in holds:
             return holds[node_id]
-        if pinned and home and home.rivals and home.rivals[0].name in exclusive_volumes(state, service, task):
+        if pinned and home and home.rivals and home.rivals[0].name in _unique_volumes(state, service, task):
             return waits.for_choice(state, home.rivals)
         for name, other in places.items() if pinned else ():
             if other != node_id and not is_reachable(state.nodes.get(other)):
@@ -158,14 +164,21 @@ class VolumePlacement:
         return self._at_home(task, required, node_id, names, pinned=pinned)
 
     def _claimed(self, task: Task, service: Service | None) -> dict[str, str]:
-        """Return the nodes of the tasks that share single-writer volumes with this one, by volume name."""
-        claimed: dict[str, str] = {}
-        for name, partner in sharing.partners(self._state, service) if service else ():
+        """Return the nodes of the tasks that share volumes with this one, by volume name."""
+        followed = shared.followed_volumes(self._state, service, task)
+        claimed = {name: node_id for name in followed if (node_id := self._node_of(name))}
+        partners = sharing.partners(self._state, service) if service else ()
+        for name, partner in (pair for pair in partners if pair[0] not in followed):
             for other in (*self._placed_of(partner.id), *self._placed_of(task.service_id)):
                 mounts_it = name in task_volumes(self._state, other, other.node_id)
                 if mounts_it and not other.volumes_recorded and allows(self._state, task, other.node_id):
                     claimed.setdefault(name, other.node_id)
         return claimed
+
+    def _node_of(self, name: str) -> str:
+        if name not in self._shared_on:
+            self._shared_on[name] = shared.node_of(self._state, name)
+        return self._shared_on[name]
 
     def _at_home(
         self, task: Task, required: Requirements, node_id: str, names: list[str], *, pinned: bool
@@ -234,7 +247,7 @@ class VolumePlacement:
             if other.service_id != task.service_id and sharing.is_same_program(task, other):
                 return Wait(
                     f"{where}, where service {other.service_name} runs the same program on it",
-                    f"run 'swarmpy service rm {other.service_name}', or set --volume-affinity preferred on "
+                    f"run 'swarmpy service rm {other.service_name}', or set --volume-affinity shared on "
                     "both if they can share the files",
                 )
         return None
@@ -244,7 +257,7 @@ class VolumePlacement:
     def _choice(self, task: Task, service: Service | None) -> Choice | None:
         state, unusable = self._state, self._unusable(task)
         group = sharing.sharing_group(state, service)[1:] if service is not None else []
-        if not unusable and not group:
+        if not unusable and not group and not shared.followed_volumes(state, service, task):
             return None
         allowed = favoured = frozenset(state.nodes.rows.keys() - unusable.keys())
         for other in group:
@@ -275,9 +288,9 @@ class VolumePlacement:
                 if writer := _single_writer_of(state, service, task, item):
                     unusable[item.node_id] = Wait(
                         f"{waits.located(state, [name], item.node_id)}, which belongs to {writer.name}",
-                        "scale back, or set --volume-affinity preferred if the replicas can share the files",
+                        "scale back, or set --volume-affinity shared if the replicas can share the files",
                     )
-                is_left = item.left_by and not item.users and name in exclusive_volumes(state, service, task)
+                is_left = item.left_by and not item.users and name in _unique_volumes(state, service, task)
                 if item.moved_to or (is_left and task.slot):
                     node = node_name(state, item.node_id)
                     unusable[item.node_id] = Wait(
@@ -306,11 +319,18 @@ class VolumePlacement:
         return self._occupants[node_id]
 
 
+def _unique_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
+    """Return the names of the task's volumes of which only the current copy will do."""
+    return exclusive_volumes(state, service, task).union(shared.followed_volumes(state, service, task))
+
+
 def _single_writer_of(
     state: ClusterState, service: Service | None, task: Task, volume: Volume
 ) -> VolumeUser | None:
     """Return the other replica that had the volume to itself before the task's service was scaled up."""
     if affinity_of(state, service) != AUTO or not task.slot or user_of(task) in volume.users:
+        return None
+    if volume.name in shared.followed_volumes(state, service, task):
         return None
     writers = (user for user in volume.single_writers if user in volume.users)
     return next((user for user in writers if user.service == task.service_name), None)

@@ -59,6 +59,13 @@ class Draft:
         last = self.steps[-1]
         self.steps[-1] = replace(last, **{key: getattr(last, key) + more for key, more in additions.items()})
 
+    def withdraw_warnings(self, obsolete: set[str]) -> None:
+        """Remove warnings that a later step has made untrue."""
+        self.steps = [
+            replace(step, warnings=tuple(text for text in step.warnings if text not in obsolete))
+            for step in self.steps
+        ]
+
     def find_owned(self, kind: Kind[Any], name: str) -> Any:
         """Return the stack's object with that name, if any. Raises StackError if it is not the stack's."""
         found = self.state.named(kind, name)

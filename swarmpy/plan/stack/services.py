@@ -14,6 +14,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission.shared_volumes import separate_copies
 from swarmpy.plan.admission.volume_warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.plan.autoscale.policy import policy_of
@@ -24,6 +25,7 @@ from swarmpy.plan.stack.bind_placement import Placement, checked_mounts, is_node
 from swarmpy.plan.stack.diff import differences
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import Difference, StackError, Step
+from swarmpy.plan.volumes.affinity import shared_by
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 
@@ -58,6 +60,7 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
                 raise errors[0]
             pending.add(holder)  # again, if its update is held and so has kept the ports
         draft.stage += 1
+    draft.withdraw_warnings(set(map(separate_copies, shared_by(draft.state.services))))
 
 
 def _published(port: Port) -> tuple[str, int]:

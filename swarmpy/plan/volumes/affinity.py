@@ -1,7 +1,7 @@
 """Volume affinity: how strongly a slot is tied to its data, and which volumes only one task may write to.
 
-A volume is single-writer if it is node-local, mounted read-write, and belongs to one replica. It stays so
-for that replica when the service is scaled up.
+A volume is single-writer if it is node-local, mounted read-write, belongs to one replica, and is not among
+that service's shared volumes. It stays so for that replica when the service is scaled up.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels.volumes import AFFINITIES, AUTO, LABEL, PREFERRED, REQUIRED
+from swarmpy.model.labels.volumes import AFFINITIES, AUTO, DEFAULTS, LABEL, PREFERRED, REQUIRED, SHARED
 from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.plan import features
 from swarmpy.plan.volumes.mounts import (
@@ -35,22 +35,39 @@ def check_label(state: ClusterState, labels: Mapping[str, str]) -> None:
     """Reject an invalid affinity, and `required` while a manager would ignore it. Raises ClusterError."""
     value = labels.get(LABEL, PREFERRED)
     if value not in AFFINITIES:
-        raise InvalidArgument(f"invalid label {LABEL}={value}: must be auto, preferred, required or none")
+        raise InvalidArgument(
+            f"invalid label {LABEL}={value}: must be auto, shared, required, preferred or none"
+        )
     if value == REQUIRED:
         features.require(state, [features.VOLUMES])  # any version can store a label, so no use is recorded
 
 
+def check_default(state: ClusterState, labels: Mapping[str, str]) -> None:
+    """Like `check_label`, for the cluster's labels. Raises ClusterError."""
+    check_label(state, labels)
+    if labels.get(LABEL) == SHARED:
+        raise InvalidArgument(
+            "the volume affinity shared cannot be the default, because it would let two tasks write to any "
+            "database: set it on the services that need it"
+        )
+
+
 def affinity_of(state: ClusterState, service: Service | None) -> str:
     """Return the service's affinity, or else the cluster's. Version 0.1.0 stored any value of the label."""
-    for item in (service, state.cluster):
-        if item is not None and (value := item.view.labels.get(LABEL, "")) in AFFINITIES:
+    for item, valid in ((service, AFFINITIES), (state.cluster, DEFAULTS)):
+        if item is not None and (value := item.view.labels.get(LABEL, "")) in valid:
             return value
     return (state.cluster.volume_affinity if state.cluster else "") or PREFERRED
 
 
 def protects_data(state: ClusterState, service: Service | None) -> bool:
     """Return whether the service's affinity is one that puts its data before its availability."""
-    return affinity_of(state, service) in (AUTO, REQUIRED)
+    return affinity_of(state, service) in (AUTO, REQUIRED, SHARED)
+
+
+def is_automatic(state: ClusterState, service: Service | None) -> bool:
+    """Return whether the affinity is `auto`, or `shared`, which treats per-slot volumes in the same way."""
+    return affinity_of(state, service) in (AUTO, SHARED)
 
 
 def has_one_replica(service: Service) -> bool:
@@ -68,7 +85,8 @@ def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) 
     if service is None or not volume_mounts(task.template) or not protects_data(state, service):
         return set()
     mounted = task_volumes(state, task, task.node_id, service)
-    names = {name for name, volume in mounted.items() if volume.writable and _stays_local(state, volume)}
+    names = {name for name, volume in mounted.items() if volume.writable and stays_local(state, volume)}
+    names -= service.shared_names
     if isinstance(task.slot_key, str) or has_one_replica(service):
         return names
     shared = task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service)
@@ -87,8 +105,10 @@ def contested_volumes(state: ClusterState, service: Service | None, old: Task, n
     return {name for name in names if name in written and written[name].writable}
 
 
-def _stays_local(state: ClusterState, volume: NamedVolume) -> bool:
-    """The Engine ignores the mount's definition of a volume that exists, such as an NFS share."""
+def stays_local(state: ClusterState, volume: NamedVolume) -> bool:
+    """Return whether a mount gets node-local storage. The Engine ignores its definition of a volume that
+    exists, such as an NFS share.
+    """
     copies = state.volumes_named(volume.name)
     return is_local(volume) and (not copies or any(map(is_local, copies)))
 
@@ -98,7 +118,7 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
 
     A job draws only readers to its node: a backup job must not gather the replicas of a service.
     """
-    if service is None or not protects_data(state, service) or not _stays_local(state, volume):
+    if service is None or not protects_data(state, service) or not stays_local(state, volume):
         return []
     return [
         other
@@ -111,6 +131,16 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
 def sharers(services: Table[Service]) -> Mapping[str, list[Sharer]]:
     """Return the replicated services that mount each local volume, by name. Templates are left out."""
     return _sharers(_Key(services.history[-1], services))
+
+
+def shared_by(services: Table[Service]) -> Mapping[str, list[Service]]:
+    """Return the replicated services that share each volume, by name."""
+    return _shared_by(_Key(services.history[-1], services))
+
+
+def possible_sharers(services: Table[Service]) -> list[Service]:
+    """Return the services that share a volume, ask to, or mount one that another service mounts."""
+    return _possible_sharers(_Key(services.history[-1], services))
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,11 +163,21 @@ def _sharers(key: _Key) -> Mapping[str, list[Sharer]]:
     return found
 
 
-def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
-    """Return whether the task waits for the node with its data, and does not start elsewhere."""
-    if (affinity := affinity_of(state, service)) != AUTO:
-        return affinity == REQUIRED
-    mounted = task_volumes(state, task, "", service).values()
-    return bool(exclusive_volumes(state, service, task)) or any(
-        owners(state, service, volume) for volume in mounted
-    )
+@lru_cache(maxsize=2)
+def _shared_by(key: _Key) -> Mapping[str, list[Service]]:
+    found: dict[str, list[Service]] = {}
+    for service in key.services:
+        for item in service.shared_volumes:
+            if not service.view.mode.api_name.startswith("global"):
+                found.setdefault(item.name, []).append(service)
+    return found
+
+
+@lru_cache(maxsize=2)
+def _possible_sharers(key: _Key) -> list[Service]:
+    common = {service.id for mounts in _sharers(key).values() if len(mounts) > 1 for service, _ in mounts}
+    return [
+        service
+        for service in key.services
+        if service.id in common or service.shared_volumes or service.view.labels.get(LABEL) == SHARED
+    ]

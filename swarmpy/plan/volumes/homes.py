@@ -6,11 +6,18 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.volumes import AUTO, NONE
+from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, owners
+from swarmpy.plan.volumes.affinity import (
+    affinity_of,
+    exclusive_volumes,
+    has_one_replica,
+    is_automatic,
+    owners,
+)
 from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes, user_of, volume_mounts
+from swarmpy.plan.volumes.shared import copies_for, followed_volumes
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -37,8 +44,10 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
     for volume in state.volumes_of(user):
         if user in volume.users and keeps_data_of(state, task, volume):
             sources.setdefault(volume.name, []).append(volume)
+    followed = {name: copies_for(state, task, name) for name in followed_volumes(state, service, task)}
+    sources = {name: copies for name, copies in (sources | followed).items() if copies}
     for name, requested in task_volumes(state, task, "", service).items():
-        if name in sources and requested.writable:
+        if name in followed or (name in sources and requested.writable):
             continue
         shared = _owners_copies(state, service, task, requested)
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
@@ -57,7 +66,11 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
         return None
     best = max(by_node, key=rank)
     absent = (copies[0] for copies in sources.values() if all(item.node_id != best for item in copies))
-    undecided = (copies for copies in sources.values() if len(copies) > 1 and not _in_use(state, copies))
+    undecided = (
+        copies
+        for name, copies in sources.items()
+        if len(copies) > 1 and (name in followed or not _in_use(state, copies))
+    )
     return Home(best, tuple(by_node[best]), tuple(absent), tuple(next(undecided, ())))
 
 
@@ -65,6 +78,16 @@ def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
     """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
     tied = volume_mounts(task.template) and affinity_of(state, service) != NONE
     return home.node_id if tied and (home := find_home(state, task)) is not None else ""
+
+
+def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task waits for the node with its data, and does not start elsewhere."""
+    if affinity_of(state, service) == REQUIRED or followed_volumes(state, service, task):
+        return True
+    mounted = task_volumes(state, task, "", service).values()
+    return bool(exclusive_volumes(state, service, task)) or any(
+        owners(state, service, volume) for volume in mounted
+    )
 
 
 def keeps_data_of(state: ClusterState, task: Task, volume: Volume) -> bool:
@@ -109,7 +132,7 @@ def _inherited(state: ClusterState, service: Service | None, task: Task, name: s
     used = [item for item in copies if item.users]
     if not alone and any(user.service == task.service_name for item in used for user in item.users):
         used = []
-    if affinity_of(state, service) == AUTO:
+    if is_automatic(state, service):
         used = [item for item in used if allows(state, task, item.node_id) or not _in_use(state, [item])]
     elif len(used) > 1:
         used = []

@@ -18,6 +18,7 @@ from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
+from swarmpy.plan.volumes.shared import followed_volumes
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -176,7 +177,7 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return f"the global service {user.name} uses it, and its tasks do not move; export and import it"
         if task_volumes(state, task, source).keys() != task_volumes(state, task, target.id).keys():
             return f"{user.name} mounts volumes with other names there; export and import it"
-        if reason := misfit(state, task, info):
+        if _needs_room(state, task) and (reason := misfit(state, task, info)):
             return reason
     return ""
 
@@ -196,6 +197,12 @@ def _with_subject(reason: str) -> str:
     """Complete a reason that is worded for a table with a row for each node."""
     about_node = reason.startswith(("is ", "has ", "already has ", "does not ", "lacks ", "reports "))
     return f"the node {reason}" if about_node else reason
+
+
+def _needs_room(state: ClusterState, task: Task) -> bool:
+    """A shared volume has as many users as its services ever had replicas."""
+    is_shared = followed_volumes(state, state.services.get(task.service_id), task)
+    return not (is_shared and _is_surplus(state, task))
 
 
 def _is_surplus(state: ClusterState, task: Task) -> bool:

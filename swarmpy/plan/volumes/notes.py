@@ -8,9 +8,9 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeUser
-from swarmpy.plan.volumes.affinity import affinity_of, is_pinned
+from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
-from swarmpy.plan.volumes.homes import keeps_data_of
+from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
 from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volumes.relocation import must_leave

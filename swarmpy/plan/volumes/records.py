@@ -21,8 +21,9 @@ from swarmpy.model.objects import Task, Volume, VolumeUser
 from swarmpy.plan import features
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, is_pinned
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, shared_by
 from swarmpy.plan.volumes.copies import is_old_copy
+from swarmpy.plan.volumes.homes import is_pinned
 from swarmpy.plan.volumes.mounts import (
     is_local,
     mounts_volume,
@@ -31,6 +32,7 @@ from swarmpy.plan.volumes.mounts import (
     user_of,
     volume_mounts,
 )
+from swarmpy.plan.volumes.shared import followed_volumes, node_of
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -120,6 +122,10 @@ class _Recorder:
             return any(
                 user in item.users and item.node_id != task.node_id for item in state.volumes_named(name)
             )
+        service = state.services.get(task.service_id)
+        was_withdrawn = task.desired > TaskState.RUNNING and name in followed_volumes(state, service, task)
+        if was_withdrawn and node_of(state, name) not in ("", task.node_id):
+            return True
         runs = self._ran[task.service_id, user] if user.slot else []
         mounted = (item for item in runs if name in task_volumes(state, item, item.node_id))
         current = max(
@@ -139,9 +145,13 @@ class _Recorder:
                 and user in other.users
                 and mounts_volume(self._state, task, other)
             ):
+                leaving = self._leaving(other, volume, user)
                 self.changed[key] = replace(
-                    other, users=_without(other.users, user), left_by=_with(other.left_by, user)
+                    other,
+                    users=tuple(item for item in other.users if item not in leaving),
+                    left_by=tuple(sorted({*other.left_by, *leaving})),
                 )
+                volume = replace(volume, users=tuple(sorted({*volume.users, *leaving} - {user})))
                 if old_copy and other.name == volume.name:
                     volume = replace(volume, resumed=True)
         claimed.append(volume.id)
@@ -155,13 +165,18 @@ class _Recorder:
             found=False,
         )
 
+    def _leaving(self, old: Volume, new: Volume, user: VolumeUser) -> set[VolumeUser]:
+        """Return the slots that go with `user`: all, if a shared volume has moved since a restored backup."""
+        has_moved = old.restored_from and old.name == new.name and old.name in shared_by(self._state.services)
+        return {item for item in old.users if item.slot} if has_moved else {user}
+
 
 def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volume:
     service, user = state.services.get(task.service_id), user_of(task)
     writers = tuple(item for item in volume.single_writers if item in volume.users)
     if service is None or not features.is_in_use(state, features.AUTO_AFFINITY):
         return volume
-    if affinity_of(state, service) != AUTO:
+    if affinity_of(state, service) != AUTO or volume.name in service.shared_names:
         writers = _without(writers, user)
     elif has_one_replica(service):
         writers = _with(writers, user)

@@ -1,5 +1,5 @@
-"""Under the affinity `auto`: moves single-writer volumes off nodes that their tasks must leave, and brings
-readers to them.
+"""Under the affinities `auto` and `shared`: moves single-writer and shared volumes off nodes that their tasks
+must leave, and brings their other tasks to them.
 
 This only records the moves; manager/volumes/mover.py carries them out. A drain leaves a task running while
 its volume has a move.
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import ids
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.labels.volumes import AUTO
+from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
@@ -25,7 +25,8 @@ from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
-from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, sharers
+from swarmpy.plan.volumes import shared
+from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, shared_by, sharers
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
 from swarmpy.plan.volumes.moves import choose_target, next_tasks, volumes_moving_with
@@ -66,11 +67,12 @@ def plan(now: int, state: ClusterState) -> Plan:
         if (volume := state.volumes[key]).move != move
     ]
     wake_at = earliest(_due(move) for move in moves.values() if move and move.phase == "failed")
-    return Plan((*changes, *_gather_readers(state)), wake_at)
+    return Plan((*changes, *_gather_readers(state), *_gather_sharers(state)), wake_at)
 
 
 def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) -> bool:
-    """Return whether the volume's single writer cannot stay on its node, because of a drain or a constraint.
+    """Return whether a single writer or sharer cannot stay on the volume's node, because of a drain or a
+    constraint.
 
     `node` is for a change of the node that is not stored yet.
     """
@@ -82,9 +84,10 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
             continue
         expressions = service.view.task_template.placement.constraints
         stays = availability(node) == Availability.ACTIVE and constraints.node_matches(expressions, node)
-        if not stays and affinity_of(state, service) == AUTO:
+        if not stays and affinity_of(state, service) != REQUIRED:
             task = new_task(state.at, state, service, user.slot, origin="volume")
-            if volume.name in exclusive_volumes(state, service, task):
+            followed = () if volume.unwritten else shared.followed_volumes(state, service, task)
+            if volume.name in (*exclusive_volumes(state, service, task), *followed):
                 return True
     return False
 
@@ -117,8 +120,9 @@ def _gather_readers(state: ClusterState) -> Iterator[Change]:
     start before that service exists.
     """
     evicted: set[str] = set()
-    shared = (name for name, mounts in sharers(state.services).items() if len(mounts) > 1)
-    for volume in (item for name in shared for item in state.volumes_named(name)):
+    common = (name for name, mounts in sharers(state.services).items() if len(mounts) > 1)
+    names = (name for name in common if name not in shared_by(state.services))
+    for volume in (item for name in names for item in state.volumes_named(name)):
         if not any(item.users for item in state.volumes_named(volume.name) if item is not volume):
             continue
         for task in tasks_using(state, volume.name, volume.node_id):
@@ -132,3 +136,21 @@ def _gather_readers(state: ClusterState) -> Iterator[Change]:
             if not obstacle_at_home(state, task, home.node_id):
                 evicted.add(task.id)
                 yield evict(task, f"volume {volume.name} is written on another node")
+
+
+def _gather_sharers(state: ClusterState) -> Iterator[Change]:
+    """Evict the tasks that got another node before their volume was shared. A reader stays until the volume
+    has data, and the node with it has room.
+    """
+    for name in shared_by(state.services):
+        node_id = shared.node_of(state, name)
+        for task in shared.placed_tasks(state, name) if node_id else ():
+            if task.node_id == node_id or is_evicted(task):
+                continue
+            if shared.writes_to(state, task, name) or _can_join(state, task, name, node_id):
+                yield evict(task, f"the shared volume {name} is on another node")
+
+
+def _can_join(state: ClusterState, task: Task, name: str, node_id: str) -> bool:
+    home = find_home(state, task) if shared.current_copies(state, name) else None
+    return home is not None and not home.elsewhere and not obstacle_at_home(state, task, node_id)

@@ -1,18 +1,23 @@
-"""Services that share single-writer volumes, and so belong on one node before any has data there."""
+"""Services that share node-local volumes, and so belong on one node before any has data there."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.volumes.affinity import owners, sharers
+from swarmpy.plan.volumes.affinity import owners, shared_by, sharers
+from swarmpy.plan.volumes.shared import follows
 from swarmpy.state.snapshot import ClusterState
 
 
 def partners(state: ClusterState, service: Service) -> Iterator[tuple[str, Service]]:
-    """Yield (volume name, other service) for each single-writer volume that the two share."""
+    """Yield (volume name, other service) for each single-writer or shared volume that the two mount."""
     for name in sorted({mount.source for mount in service.view.task_template.container.mounts}):
         mounts = sharers(state.services).get(name, [])
+        if name in shared_by(state.services):
+            others = (other for other, _ in mounts if other.id != service.id and follows(state, other))
+            yield from ((name, other) for other in others if follows(state, service))
+            continue
         for own in (volume for item, volume in mounts if item.id == service.id):
             writers = {owner.id for owner in owners(state, service, own)}
             for other, volume in mounts:

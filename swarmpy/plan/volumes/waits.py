@@ -13,7 +13,7 @@ from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.snapshot import ClusterState
 
 ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
-GIVE_UP = f"set --volume-affinity preferred {ELSEWHERE}"
+GIVE_UP = "set --volume-affinity none if the data is disposable"
 MAX_LISTED = 5
 """Nodes or services named in one message."""
 

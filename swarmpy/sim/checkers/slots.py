@@ -103,7 +103,7 @@ class SlotChecker(Checker):
         service, before = new.services.get(task.service_id), self.tasks.get(task.replaces)
         if service is None or before is None:
             return
-        moved_start_first = moves.is_move(task) and service.view.update.order == "start-first"
+        moved_start_first = moves.is_move(task) and service.update_order == "start-first"
         moved_start_first |= moves.REBALANCE_LABEL in task.labels
         if moved_start_first or (task.desired == TaskState.RUNNING and is_start_first(service)):
             siblings = (item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(task))

@@ -274,7 +274,8 @@ def _active_config(service: Service) -> UpdateConfig:
 
 def is_start_first(service: Service) -> bool:
     """Whether the current update starts new tasks before stopping old ones."""
-    return _active_config(service).order == "start-first"
+    rolls_back = service.update is not None and service.update.state.startswith("rollback")
+    return (service.rollback_order if rolls_back else service.update_order) == "start-first"
 
 
 def _failed_within_monitor(task: Task, config: UpdateConfig) -> bool:

@@ -133,7 +133,7 @@ def _one_running_per_slot(state: ClusterState) -> Iterator[str]:
 def _may_overlap(service: Service) -> bool:
     if service.rebalance is not None and not service.rebalance.completed_at:
         return True
-    return "start-first" in (service.view.update.order, service.view.rollback.order)
+    return "start-first" in (service.update_order, service.rollback_order)
 
 
 def _reservations_fit(state: ClusterState) -> Iterator[str]:

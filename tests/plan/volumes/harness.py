@@ -8,12 +8,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan import stack as stacks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.moves import startable_moves
 from swarmpy.state.changes import Put
 from swarmpy.state.invariants import check, check_transition
@@ -38,7 +41,7 @@ class VolumeHarness(PlanHarness):
 
     def __init__(self, *extra_nodes, new=False) -> None:
         nodes = [
-            make_node(name, plugins=(("Volume", "ebs"),), feature_level=2) for name in ("w1", "w2", "w3")
+            make_node(name, plugins=(("Volume", "ebs"),), feature_level=3) for name in ("w1", "w2", "w3")
         ]
         super().__init__(*nodes, *extra_nodes, planner=self._lawful)
         self._incremental = reconcile.Planner()
@@ -126,6 +129,55 @@ class VolumeHarness(PlanHarness):
         self.submit(
             c.ReleaseVolume(names=names or ("data",), node_id=f"node-{node}", holder="h", moved_to=target)
         )
+
+
+MEDIA = mount("media")
+
+
+def worker(replicas=1, *, name="worker", image="worker", labels=None, mounts=(MEDIA,), **options) -> str:
+    raw = json.loads(stateful(name, replicas, mounts=list(mounts), image=image, **options))
+    raw["Labels"] |= {STACK_LABEL: "shop", **(labels or {})}
+    for item in raw["TaskTemplate"]["ContainerSpec"]["Mounts"]:
+        if item["Type"] == "volume":
+            item["VolumeOptions"]["Labels"] = {STACK_LABEL: "shop"}
+    return json.dumps(raw)
+
+
+def web(replicas=1, *, name="web", image="web", labels=None, **options) -> str:
+    routes = {ROUTES_LABEL: f"{name}.test,port=8000,tls=off"}
+    return worker(replicas, name=name, image=image, labels=routes | (labels or {}), **options)
+
+
+class SharingHarness(VolumeHarness):
+    """A cluster with the default `auto` that can have routes."""
+
+    def __init__(self, *extra_nodes, level=3) -> None:
+        super().__init__(*extra_nodes, new=True)
+        self.put(Put(replace(self.state.cluster, feature_level=level)))
+        self.create_ingress()
+
+    def service(self, name: str):
+        return self.state.service_named(name)
+
+    def deploy_stack(self, *texts: str) -> tuple[str, ...]:
+        """Deploy the stack `shop` in one batch, and return the warnings."""
+        stack = stacks.Stack("shop", services=tuple((text, "") for text in texts))
+        steps = stacks.plan(self.now, self.state, stack, str(self.state.version))
+        for step in steps:
+            if step.command is not None:
+                self.put(*admit(self.now, self.state, step.command, {})[0])
+        self.settle()
+        return tuple(text for step in steps for text in step.warnings)
+
+    def roll_back(self, name: str) -> None:
+        old = self.service(name)
+        self.submit(c.UpdateService(service=old.id, version=old.version, spec=old.spec, rollback="previous"))
+        self.settle()
+
+    def nodes_in_use(self) -> set[str]:
+        """Return the nodes of the live tasks."""
+        placed = (task for task in self.state.tasks if task.desired <= TaskState.RUNNING and task.node_id)
+        return {task.node_id.removeprefix("node-") for task in placed}
 
 
 def other_than(node: str) -> str:

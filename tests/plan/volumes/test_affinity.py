@@ -123,7 +123,7 @@ def test_required_waits_for_the_node_and_for_the_old_task_on_it(cluster):
     cluster.set_node(home, state=NodeState.DOWN)
     cluster.settle()
     assert f"volume data on node {home}, which is down" in cluster.slots()[0].status.err
-    assert "--volume-affinity preferred" in explain(cluster.state, "db").smallest_change
+    assert "--volume-affinity none" in explain(cluster.state, "db").smallest_change
     cluster.set_node(home, state=NodeState.READY)
     assert not cluster.slots()[0].node_id
     cluster.settle()
@@ -163,9 +163,9 @@ def test_cluster_without_named_volumes_can_still_be_downgraded(cluster):
 
 
 def test_invalid_or_misplaced_label_is_refused(cluster):
-    with pytest.raises(InvalidArgument, match="must be auto, preferred, required or none"):
+    with pytest.raises(InvalidArgument, match="must be auto, shared, required, preferred or none"):
         cluster.deploy(stateful(affinity="always"))
-    with pytest.raises(InvalidArgument, match="must be auto, preferred, required or none"):
+    with pytest.raises(InvalidArgument, match="must be auto, shared, required, preferred or none"):
         cluster.submit(c.UpdateCluster(version=1, spec=json.dumps({"Labels": {LABEL: ""}})))
     with pytest.raises(InvalidArgument, match="is a service label"):
         cluster.deploy(spec("db", template={"ContainerSpec": {"Image": "a", "Labels": {LABEL: "required"}}}))

@@ -284,9 +284,7 @@ def test_changes_that_ask_for_an_empty_volume_say_so(cluster):
 def test_a_database_gets_no_second_replica(cluster, change, stopped_first):
     cluster.deploy(stateful())
     cluster.deploy(stateful(replicas=0 if stopped_first else 1))
-    with pytest.raises(
-        FailedPrecondition, match=r"volume data is not replicated.*--volume-affinity preferred"
-    ):
+    with pytest.raises(FailedPrecondition, match=r"volume data is not replicated.*--volume-affinity shared"):
         cluster.deploy(json.dumps(json.loads(stateful()) | change))
 
 
@@ -357,7 +355,7 @@ def test_replicas_share_a_former_single_writer_volume_only_on_request(cluster):
     cluster.deploy(stateful(template=on("w1")))
     cluster.deploy(stateful(replicas=2, template=on("w1")), stack_rollback=True)
     assert "which belongs to db.1: scale back" in cluster.slots()[1].status.err
-    cluster.deploy(stateful(replicas=2, template=on("w1"), affinity="preferred"))
+    cluster.deploy(stateful(replicas=2, template=on("w1"), affinity="shared"))
     assert cluster.where() == ["w1", "w1"]
 
 

@@ -227,9 +227,9 @@ _SCALAR_FLAGS = (
     ),
     Flag(
         "volume-affinity",
-        choice("auto", "preferred", "required", "none"),
-        'Keep each task on the node with its local volumes ("auto", "preferred", "required", "none"; '
-        "default: the cluster's setting; swarmpy extension)",
+        choice("auto", "shared", "preferred", "required", "none"),
+        'Keep each task on the node with its local volumes ("auto", "shared", "preferred", "required", '
+        '"none"; default: the cluster\'s setting; swarmpy extension)',
     ),
     Flag("with-registry-auth", BOOL, "Send registry authentication details to swarm agents"),
     Flag("workdir", STRING, "Working directory inside the container", short="w", field=_CONTAINER + "Dir"),

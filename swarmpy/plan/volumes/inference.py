@@ -1,0 +1,180 @@
+"""Decides which volumes each service shares: by its label, or inferred under the affinity `auto`.
+
+The result is stored in `Service.shared_volumes`, not in the spec, so that it outlives rollbacks and clients
+that send a whole spec. Admission infers what depends on a service being new. The planner keeps the rest
+current, because it also depends on other services and on where the data is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels.volumes import AUTO, SHARED
+from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
+from swarmpy.plan import features
+from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import (
+    affinity_of,
+    has_one_replica,
+    possible_sharers,
+    shared_by,
+    sharers,
+    stays_local,
+)
+from swarmpy.plan.volumes.homes import allows
+from swarmpy.plan.volumes.mounts import NamedVolume, node_name, task_volumes, user_of
+from swarmpy.plan.volumes.shared import current_copies, follows, node_of
+from swarmpy.plan.volumes.sharing import is_same_program
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.changes import Put
+from swarmpy.state.snapshot import ClusterState
+
+MAX_SLOTS = 100
+"""Slots whose other volumes are checked."""
+
+
+def plan(_now: int, state: ClusterState) -> Plan:
+    """Bring every service's shared volumes up to date."""
+    if not features.is_in_use(state, features.SHARED_VOLUMES):
+        return EMPTY_PLAN
+    return Plan(tuple(Put(service, "its shared volumes changed") for service in outdated(state)))
+
+
+def outdated(state: ClusterState) -> list[Service]:
+    """Return the services whose shared volumes must change, each with the new ones."""
+    changed: dict[str, Service] = {}
+    while step := [
+        replace(service, shared_volumes=volumes)
+        for service in possible_sharers(state.services)
+        if (volumes := shared_volumes(state, service)) != service.shared_volumes
+    ]:  # one service's sharing can lead to another's
+        changed |= {service.id: service for service in step}
+        state = state.with_changes([Put(service) for service in step])
+    return list(changed.values())
+
+
+def shared_volumes(
+    state: ClusterState, service: Service, new_names: Collection[str] = ()
+) -> tuple[SharedVolume, ...]:
+    """Return what the service shares. `new_names` are the volumes that its replicas have not written to."""
+    latest = service.requested
+    versions = [service] if latest is service else [service, latest]
+    mounted = {name: volume for item in versions for name, volume in common_volumes(state, item).items()}
+    if any(affinity_of(state, item) == SHARED for item in versions):
+        return tuple(SharedVolume(name, "label") for name in sorted(mounted))
+    if affinity_of(state, latest) != AUTO or latest.view.mode.api_name != "replicated":
+        return ()
+    known = {item.name: item.reason for item in service.shared_volumes}
+    has_several = not all(map(stays_at_one, versions))
+    reasons: dict[str, SharingReason] = {}
+    for name, volume in mounted.items():
+        if known.get(name) == "replicas" or (name in known and has_several):
+            reasons[name] = "replicas"
+        elif volume.writable and _is_inferred(state, latest, volume, is_new=name in new_names):
+            reasons[name] = "replicas" if has_several else "writer"
+    if (dropped := known.keys() - mounted.keys()) and service.previous_spec:  # a rollback mounts them again
+        before = replace(service, spec=service.previous_spec)
+        if not stays_at_one(before):
+            reasons |= dict.fromkeys(dropped & common_volumes(state, before).keys(), "replicas")
+    return tuple(SharedVolume(name, reason) for name, reason in sorted(reasons.items()))
+
+
+def common_volumes(state: ClusterState, service: Service) -> dict[str, NamedVolume]:
+    """Return the volumes that all tasks of the service mount under one name, on any node."""
+    first = task_volumes(state, _sample(state, service, 1), "a", service)
+    second = task_volumes(state, _sample(state, service, 2), "b", service)
+    return {name: volume for name, volume in first.items() if name in second}
+
+
+def stays_at_one(service: Service) -> bool:
+    """Return whether the service has at most one replica, and no autoscaling that could add one."""
+    policy = policy_of(service.view)
+    return has_one_replica(service) and (policy is None or policy.max == 1)
+
+
+def spreads_on_purpose(service: Service) -> bool:
+    """Return whether the spec asks for its replicas to run on different nodes."""
+    placement = service.view.task_template.placement
+    takes_host_port = any(port.publish_mode == "host" and port.published_port for port in service.view.ports)
+    return bool(placement.max_replicas or placement.preferences or takes_host_port)
+
+
+def other_writers(state: ClusterState, service: Service, name: str) -> Iterator[Service]:
+    """Yield the services whose writing shows that the volume's files can be shared. A job's does not, since
+    it may back up or migrate a database. Neither does the same program's, as after a rename.
+    """
+    for other, volume in sharers(state.services).get(name, ()):
+        if other.id == service.id or not volume.writable or other.view.is_job or not follows(state, other):
+            continue
+        is_twin = is_same_program(_sample(state, service, 1), _sample(state, other, 1))
+        if not is_twin and not spreads_on_purpose(other) and _can_meet(state, service, other):
+            yield other
+
+
+def describe_reason(state: ClusterState, service: Service, item: SharedVolume) -> str:
+    """Return why the service shares the volume, as a clause."""
+    if item.reason == "writer":
+        names = {other.name for other in other_writers(state, service, item.name)}
+        return f"service {listed(names)} writes to it too"
+    return "its replicas write to it" if item.reason == "replicas" else "its affinity says so"
+
+
+def sharing_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Yield the lines of `explain` about the service's shared volumes."""
+    for item in service.shared_volumes:
+        node_id = node_of(state, item.name)
+        where = f"node {node_name(state, node_id)}" if node_id else "its node"
+        reason = describe_reason(state, service, item)
+        yield f"volume {item.name} is shared, because {reason}: the tasks that mount it run on {where}"
+
+
+def _is_inferred(state: ClusterState, service: Service, volume: NamedVolume, *, is_new: bool) -> bool:
+    if spreads_on_purpose(service) or not stays_local(state, volume):
+        return False
+    writers = list(other_writers(state, service, volume.name))
+    is_routed = bool(service.view.routes)
+    if stays_at_one(service):
+        is_wanted = is_routed and bool(writers)
+    else:
+        joins = any(other in writers for other in shared_by(state.services).get(volume.name, ()))
+        is_wanted = joins or (is_routed and (is_new or bool(writers)))
+    return is_wanted and not _is_split(state, service, volume.name)
+
+
+def _can_meet(state: ClusterState, service: Service, other: Service) -> bool:
+    """Constraints that have no node in common ask for separate volumes."""
+    expressions = (
+        *service.view.task_template.placement.constraints,
+        *other.view.task_template.placement.constraints,
+    )
+    return any(constraints.node_matches(expressions, node) for node in state.nodes)
+
+
+def _is_split(state: ClusterState, service: Service, name: str) -> bool:
+    """Return whether the volume and the slots' other data are on several nodes, or belong to another service
+    on a node that this one may not use.
+    """
+    copies = current_copies(state, name)
+    nodes = {item.node_id for item in copies}
+    for slot in range(1, min(service.view.replicas, MAX_SLOTS) + 1) if len(nodes) <= 1 else ():
+        task = _sample(state, service, slot)
+        user, others = user_of(task), task_volumes(state, task, "", service).keys() - {name}
+        nodes.update(
+            item.node_id for item in state.volumes_of(user) if item.name in others and user in item.users
+        )
+    is_foreign = any(
+        all(user.service != service.name for user in item.users)
+        and any(state.service_named(user.service) for user in item.users)
+        and not allows(state, _sample(state, service, 1), item.node_id)
+        for item in copies
+    )
+    return len(nodes) > 1 or is_foreign
+
+
+def _sample(state: ClusterState, service: Service, slot: int) -> Task:
+    return new_task(state.at, state, service, slot, origin="volume")

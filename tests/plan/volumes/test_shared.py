@@ -1,0 +1,292 @@
+"""The affinity `shared`: all tasks that mount a volume see one directory, and may overlap."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api import render
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels.volumes import LABEL
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.plan import stack as stacks
+from swarmpy.plan.types import EMPTY_PLAN
+from swarmpy.plan.volumes.affinity import exclusive_volumes
+from swarmpy.state.changes import Put
+from tests.plan.harness import make_node
+from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
+
+
+@pytest.fixture
+def cluster():
+    return SharingHarness()
+
+
+def on(node: str) -> dict:
+    return {"Placement": {"Constraints": [f"node.hostname=={node}"]}}
+
+
+def announced(warnings) -> list[str]:
+    return [text.split()[1] for text in warnings if "gets the affinity shared for volume media" in text]
+
+
+@pytest.mark.parametrize("in_one_release", [True, False])
+@pytest.mark.parametrize("texts", [(web(), worker()), (worker(), web())], ids=["web first", "worker first"])
+def test_web_and_worker_share_their_volume(cluster, texts, in_one_release):
+    warnings = cluster.deploy_stack(*texts) if in_one_release else sum(map(cluster.deploy, texts), ())
+    assert announced(warnings) == ["web"]
+    [home], [old], service = cluster.where("worker"), cluster.slots("web"), cluster.service("web")
+    assert not exclusive_volumes(cluster.state, service, old)
+    shown = render.service(service, defaults=True)
+    assert (shown["SharedVolumes"], shown["Spec"]["UpdateConfig"]["Order"]) == (["media"], "start-first")
+
+    assert (
+        cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=web(image="2")))
+        == ()
+    )
+    assert [(task.desired, task.node_id) for task in cluster.slots("web")] == [
+        (TaskState.RUNNING, old.node_id)
+    ] * 2
+    cluster.settle()
+    assert cluster.deploy(web(3, image="2")) == ()
+    assert announced(cluster.deploy(worker(2))) == ["worker"]
+    assert cluster.where("web") + cluster.where("worker") == [home] * 5
+
+
+def test_new_routed_service_with_replicas_shares_its_volume_for_good(cluster):
+    assert announced(cluster.deploy(web(3))) == ["web"]
+    [home] = set(cluster.where("web"))
+    for replicas in (1, 0, 4):
+        assert cluster.deploy(web(replicas)) == ()
+        assert cluster.where("web") == [home] * replicas
+
+
+@pytest.mark.parametrize("texts", [(web(), worker(3)), (worker(3), web()), (worker(3), web(2))])
+def test_stack_with_replicated_workers_is_placed_together(cluster, texts):
+    warnings = cluster.deploy_stack(*texts)
+    assert not [text for text in warnings if "separate copies" in text]
+    assert len(cluster.nodes_in_use()) == 1
+
+
+def test_workers_that_were_placed_but_have_not_run_are_gathered(cluster):
+    cluster.submit(c.CreateService(id="worker", spec=worker(3)))
+    cluster.survey()
+    assert len(cluster.nodes_in_use()) == 3
+    cluster.deploy(web())
+    cluster.settle()
+    assert (len(cluster.nodes_in_use()), len(cluster.where("worker"))) == (1, 3)
+    assert len(cluster.state.volumes) == 1
+
+
+def test_readers_are_gathered(cluster):
+    cluster.deploy(worker(3, mounts=[MEDIA | {"ReadOnly": True}]))
+    cluster.deploy(web(2, template=on("w3")))
+    cluster.settle()
+    assert cluster.where("worker") == ["w3"] * 3
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        worker(mounts=[MEDIA | {"ReadOnly": True}]),
+        worker(Mode={"ReplicatedJob": {}}),
+        worker(affinity="none"),
+        worker(image="web"),
+        worker(mounts=[mount("other")]),
+    ],
+    ids=["reader", "job", "cache", "same program", "other volume"],
+)
+def test_sole_writer_stays_single_writer(cluster, other):
+    assert announced(cluster.deploy(web()) + cluster.deploy(other)) == []
+    assert cluster.service("web").update_order == "stop-first"
+    with pytest.raises(FailedPrecondition, match="--volume-affinity shared"):
+        cluster.deploy(web(3))
+    [home] = cluster.where("web")
+    cluster.deploy(web(3, affinity="shared"))
+    assert cluster.where("web") == [home] * 3
+
+
+def test_only_the_volume_with_another_writer_is_shared(cluster):
+    mounts = [MEDIA, mount("sqlite")]
+    cluster.deploy_stack(web(mounts=mounts), worker())
+    service = cluster.service("web")
+    assert exclusive_volumes(cluster.state, service, cluster.slots("web")[0]) == {"sqlite"}
+    assert service.update_order == "stop-first"
+    with pytest.raises(FailedPrecondition, match="volume sqlite is not replicated"):
+        cluster.deploy(web(2, mounts=mounts))
+
+
+@pytest.mark.parametrize(("replicas", "shared"), [(1, set()), (2, {"media"})])
+def test_one_replica_is_single_writer_again_without_the_other_writer(cluster, replicas, shared):
+    cluster.deploy_stack(web(), worker())
+    cluster.deploy(web(replicas))
+    cluster.remove(cluster.service("worker").id)
+    assert cluster.service("web").shared_names == shared
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"mounts": [mount("media-{{.Task.Slot}}")]},
+        {"mounts": [mount("media-{{.Node.Hostname}}")]},
+        {"template": {"Placement": {"MaxReplicas": 1}}},
+        {"template": {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.z"}}]}}},
+        {"affinity": "preferred"},
+        {"affinity": "required"},
+    ],
+)
+def test_replicas_that_are_meant_to_be_apart_are_not_gathered(cluster, options):
+    cluster.deploy(web(3, **options))
+    assert (len(set(cluster.where("web"))), cluster.service("web").shared_volumes) == (3, ())
+
+
+def test_replicas_without_a_route_spread_with_a_warning(cluster):
+    [warning] = cluster.deploy(worker(3))
+    assert "--volume-affinity shared" in warning
+    assert "{{.Task.Slot}}" in warning
+    assert len(cluster.nodes_in_use()) == 3
+    assert cluster.deploy(worker(3, image="2")) == ()
+
+
+def test_data_that_is_split_is_not_shared(cluster):
+    cluster.deploy(worker(3))
+    [warning] = cluster.deploy(web(2))
+    assert "separate copies of volume media" in warning
+    assert cluster.service("web").shared_volumes == ()
+
+
+def test_constraints_without_a_common_node_mean_separate_volumes(cluster):
+    cluster.deploy(worker(template=on("w1")))
+    assert announced(cluster.deploy(web(2, template=on("w2")))) == []
+    assert cluster.where("web") == ["w2"] * 2
+
+
+def test_drain_moves_all_tasks_together(cluster):
+    cluster.deploy_stack(web(3), worker(2))
+    for _ in range(3):
+        [home] = cluster.nodes_in_use()
+        tasks = {task.id for task in cluster.slots("web")}
+        cluster.set_node(home, availability="drain")
+        cluster.advance(3600)
+        assert {task.id for task in cluster.slots("web")} == tasks
+        target = cluster.finish_move()
+        assert cluster.where("web") + cluster.where("worker") == [target] * 5
+        cluster.set_node(home, availability="active")
+
+
+def test_move_needs_no_room_for_replicas_that_were_scaled_away(cluster):
+    cluster.deploy(web(4, template=on("w1")))
+    large = {"Resources": {"Reservations": {"NanoCPUs": 1_500_000_000}}}
+    cluster.deploy(web(1, template=large))
+    cluster.submit(c.MoveVolume(id="m", name="media", node_id="node-w1", target="node-w2"))
+    assert [cluster.finish_move()] == cluster.where("web") == ["w2"]
+
+
+def test_all_tasks_wait_for_a_lost_node(cluster):
+    cluster.deploy(web(2))
+    [home] = cluster.nodes_in_use()
+    cluster.set_node(home, state=NodeState.DOWN)
+    cluster.deploy(web(3))
+    cluster.deploy(worker(2))
+    waiting = cluster.slots("web") + cluster.slots("worker")
+    assert ["which is down" in task.status.err for task in waiting] == [True] * 5
+    cluster.submit(c.ForgetVolume(name="media", node_id=f"node-{home}"))
+    cluster.settle()
+    assert len(set(cluster.where("web") + cluster.where("worker")) - {home}) == 1
+
+
+def test_canary_runs_on_the_same_directory(cluster):
+    canary = {"io.swarmpy.canary": "10%:1m"}
+    cluster.deploy_stack(web(labels=canary), worker())
+    cluster.deploy(web(image="2", labels=canary))
+    assert [task.is_canary for task in cluster.running(cluster.service("web").id)].count(True) == 1
+    assert len(cluster.nodes_in_use()) == 1
+
+
+def test_removing_the_label_does_not_split_the_replicas(cluster):
+    cluster.deploy(worker(2, affinity="shared"))
+    cluster.deploy(worker(4))
+    assert len(cluster.nodes_in_use()) == 1
+
+
+def test_rollback_of_the_label_returns_to_a_single_writer(cluster):
+    cluster.deploy(web())
+    cluster.deploy(web(3, affinity="shared"))
+    cluster.roll_back("web")
+    assert cluster.service("web").shared_volumes == ()
+
+
+def test_rollback_to_a_spec_with_the_volume_finds_it(cluster):
+    cluster.deploy(web(3))
+    homes = cluster.where("web")
+    cluster.deploy(web(3, mounts=[{"Type": "tmpfs", "Target": "/5"}]))
+    assert cluster.service("web").shared_names == {"media"}
+    cluster.roll_back("web")
+    for _ in range(3):
+        cluster.settle()
+    assert cluster.where("web") == homes
+
+
+def test_late_report_from_another_node_does_not_split_the_volume(cluster):
+    cluster.submit(c.CreateService(id="web", spec=web(3)))
+    cluster.survey()
+    late = max(cluster.slots("web"), key=lambda task: task.slot)
+    [first] = cluster.nodes_in_use()
+    cluster.set_node(first, state=NodeState.DOWN)
+    cluster.deploy(web(2))
+    cluster.put(Put(replace(late, desired=TaskState.REMOVE, ran_for=1)))
+    cluster.plan()
+    assert cluster.state.volume_on("media", f"node-{first}").users == ()
+
+
+def test_stack_does_not_take_a_renamed_service_for_another_writer(cluster):
+    cluster.deploy_stack(web())
+    with pytest.raises(stacks.StackError, match="add --prune"):
+        cluster.deploy_stack(web(name="site", image="2"))
+
+
+def test_shared_cannot_be_the_default(cluster):
+    default = json.dumps({"Labels": {LABEL: "shared"}})
+    with pytest.raises(InvalidArgument, match="cannot be the default"):
+        cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec=default))
+
+
+def test_label_draws_other_services_in_a_cluster_whose_default_is_preferred(cluster):
+    cluster.put(Put(replace(cluster.state.cluster, volume_affinity="")))
+    cluster.deploy(web(2, affinity="shared"))
+    cluster.deploy(worker(3))
+    [home] = cluster.nodes_in_use()
+    cluster.set_node(home, availability="drain")
+    assert {cluster.finish_move()} == cluster.nodes_in_use()
+
+
+def test_upgraded_cluster_infers_at_the_first_change_once_all_managers_can():
+    cluster = SharingHarness(
+        make_node("m1", role=Role.MANAGER, feature_level=2, availability="drain"), level=2
+    )
+    assert announced(cluster.deploy_stack(web(), worker())) == []
+    with pytest.raises(FailedPrecondition, match=r"0\.4\.0 or later on every manager"):
+        cluster.deploy(web(affinity="shared"))
+    cluster.set_node("m1", about={"feature_level": 3})
+    cluster.deploy(worker(name="db", mounts=[mount()]))
+    assert (cluster.state.cluster.feature_level, cluster.service("web").shared_volumes) == (2, ())
+    assert announced(cluster.deploy_stack(web(), worker(image="2"))) == ["web"]
+    assert (cluster.state.cluster.feature_level, cluster.service("web").update_order) == (3, "start-first")
+
+
+def test_replicas_from_before_an_upgrade_keep_their_behaviour(cluster):
+    planner, cluster.planner = cluster.planner, lambda now, state: EMPTY_PLAN
+    cluster.create(web(3))
+    cluster.planner = planner
+    cluster.settle()
+    assert cluster.deploy(web(3, image="2"))[:1] == ()
+    assert len(cluster.nodes_in_use()) == 3
+
+
+def test_worker_that_may_not_run_on_the_node_waits(cluster):
+    cluster.deploy(web(2))
+    [home] = cluster.nodes_in_use()
+    [warning] = cluster.deploy(worker(template=on(other_than(home))))
+    assert "waits until it can run there" in warning
+    assert "swarmpy volume move media" in cluster.slots("worker")[0].status.err
