@@ -17,3 +17,5 @@ and the service stores both the current and the previous spec.
 """
 MAX_EXPOSED_PORTS = 8
 """Exposed ports in a task's status. More than one only serve an error message."""
+MAX_PROBES = 8
+"""Routes of a task that get a readiness probe. Their answers are stored in its status."""

@@ -718,6 +718,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
     unlimited_logs: bool = False
     """Whether the running container's log file is never rotated."""
+    answers: tuple[tuple[str, int], ...] = ()
+    """By route, the lowest HTTP status with which it has answered a readiness probe."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
+from swarmpy.model.route_probes import Answer, Probe
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,9 @@ class Sockets(Protocol):
         A process that has exited or whose namespace is inaccessible is omitted. If descriptors or memory run
         out, it is included with no ports, so that it is not mistaken for exited.
         """
+
+    async def probe(self, pid: int, probe: Probe) -> Answer:
+        """Send an HTTP request from the process's namespace, and wait for its status without a timeout."""
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the node's IP addresses on each interface, excluding link-local ones; () if it does not

@@ -31,6 +31,8 @@ from hypothesis import strategies as st
 from swarmpy.adapters.images import overlay2
 from swarmpy.adapters.images.archive import unpack
 from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.adapters.linux.h2c_probe import Http2Exchange
+from swarmpy.adapters.linux.http_probe import Http1Exchange
 from swarmpy.adapters.nftables import conflicts
 from swarmpy.adapters.raft.consensus import messages as raft_messages
 from swarmpy.adapters.raft.entries import Membership
@@ -89,6 +91,7 @@ from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster
+from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
@@ -1269,6 +1272,28 @@ _ROUTE_TEXTS = st.builds(
     st.integers(0, 80),
     st.sampled_from(["", "", "", "x", *" \n\r\t#'\"\\$%{}(),\0"]) | st.text(max_size=2),
 )  # fmt: skip
+
+
+_REPLY_PARTS = st.sampled_from(
+    [
+        b"HTTP/1.1 ",
+        b"103 ",
+        b"200 ",
+        b"\r\n",
+        b"\0\0\0\4\0\0\0\0\0",
+        b"\0\0\1\1\5\0\0\0\1",
+        b"\x88",
+        b"\0\0\4\3\0\0\0\0\1",
+    ]
+)
+
+
+@target(st.lists(_REPLY_PARTS | st.binary(max_size=12), max_size=8))
+def readiness_probe_replies(chunks: list[bytes]) -> None:
+    get, check = (Probe("a.test", "10.0.0.5", 80, "h2c", "a.test", path) for path in ("/", GRPC_HEALTH_PATH))
+    for exchange in (Http1Exchange(get), Http2Exchange(get), Http2Exchange(check)):
+        answer = next(filter(None, map(exchange.receive, chunks)), None)
+        assert answer is None or (101 <= answer.status <= 999) != bool(answer.error)
 
 
 @target(_ROUTE_TEXTS)

@@ -72,6 +72,7 @@ def test_only_the_first_and_the_last_route_replace_tasks():
     for routes in ("", "a.test", "b.test,port=81;c.test", ""):
         cluster.deploy("web", routes)
         cluster.settle(80)
+        cluster.advance(5)
         (task,) = cluster.running("web")
         assert [one.network_id for one in task.networks] == [cluster.ingress] * bool(routes)
         assert (
@@ -217,6 +218,7 @@ def test_a_single_replica_is_replaced_without_a_gap_by_default(operation, config
     else:
         cluster.set_node(old.node_id.removeprefix("node-"), availability="drain")
     cluster.run_agents()
+    cluster.advance(5)
     [new] = cluster.running("web")
     assert new.id != old.id
 

@@ -14,8 +14,9 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.adapters.linux import host_usage, routes
+from swarmpy.adapters.linux import host_usage, http_probe, routes
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
+from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.ports import HostSocket
 
 TABLES = ("tcp", "tcp6")
@@ -35,6 +36,10 @@ class ProcSockets:
     ) -> Mapping[int, frozenset[int]]:
         """Return the requested ports that have a listener, by PID."""
         return await asyncio.to_thread(_scan, dict(ports_by_pid))
+
+    async def probe(self, pid: int, probe: Probe) -> Answer:
+        """Send an HTTP request from the process's namespace."""
+        return await http_probe.ask(pid, probe)
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces` in this process's namespace."""

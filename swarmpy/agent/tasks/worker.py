@@ -23,6 +23,7 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
+from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
@@ -32,6 +33,7 @@ from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks import reconcile as p
+from swarmpy.plan.agent.tasks.answers import AwaitAnswer
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -177,6 +179,7 @@ class Worker:
         )  # fmt: skip
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
+        self._answers = AnswerMonitor(sockets, trigger.wake)
 
     # ------------------------------------------------------------ desired state
 
@@ -287,6 +290,7 @@ class Worker:
                 await self._save()
                 await self._wait_for_work(loop.time())
         finally:
+            self._answers.set_awaited(())
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
                 task.cancel()
@@ -324,6 +328,7 @@ class Worker:
             key: one for key, one in self._just_created.items() if created_before.get(key) is not one
         }
         self.readiness.update(self._containers)
+        self._answers.update(self._containers)
         self._state.task_containers, self._state.task_sandboxes = containers, running_sandboxes(containers)
         self._network.containers_polled(started)
         self.polled.set()
@@ -357,7 +362,7 @@ class Worker:
 
     def _annotate(self, one: Container) -> Container:
         """Return the container with its current network and socket state."""
-        one = self.readiness.annotate(one)
+        one = self._answers.annotate(self.readiness.annotate(one))
         if not self._has_networks(one.task_id):
             return one
         return replace(
@@ -416,6 +421,7 @@ class Worker:
                 self._dispatch(action)
             if not any(isinstance(action, Report | Forget) for action in actions):
                 self.readiness.set_awaited(action for action in actions if isinstance(action, AwaitPorts))
+                self._answers.set_awaited(action for action in actions if isinstance(action, AwaitAnswer))
                 return
 
     def _dispatch(self, action: Action) -> None:
@@ -439,7 +445,7 @@ class Worker:
                 self._unsaved = True
             case Cancel():
                 self._in_flight[action.key][0].cancel()
-            case AwaitPorts():
+            case AwaitPorts() | AwaitAnswer():
                 pass  # handled together at the end of the pass
             case Stop() | Remove() if self._backoff.is_backing_off(action.container_id):
                 pass  # a poll is scheduled for the end of the backoff

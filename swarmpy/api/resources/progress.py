@@ -11,6 +11,7 @@ from swarmpy.api.context import ApiContext, Route
 from swarmpy.api.render_canary import canary_status
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.dependencies.release import hold_status
@@ -101,6 +102,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "canary": canary_status(state, service),
         "awaits_promotion": awaits_promotion(now, state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
+        "starting": next(filter(None, map(reported_wait, state.tasks_of(service.id))), ""),
         "failing": msgspec.to_builtins(find_failing(now, state, service, service_slots(state, service))),
         "failures": [
             {

@@ -14,7 +14,7 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
-from swarmpy.model.specs import ServiceSpec, template_view
+from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import features
 from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.volumes.affinity import exclusive_volumes
@@ -40,6 +40,8 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         for item in task.networks
         if not item.addresses and (network := state.networks.get(item.network_id)) is not None
     )
+    # A canary is probed on the routes of its own spec.
+    own = service.requested if service is not None and task.is_canary else service
     return m.AssignedTask(
         id=task.id,
         service_id=task.service_id,
@@ -50,7 +52,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         endpoint=task.endpoint,
         desired=TaskState.RUNNING if task.kept else task.desired,
         auth=task.auth,
-        service_labels=_labels_for(state.nodes.get(task.node_id), service.view) if service else {},
+        service_labels=_labels_for(state.nodes.get(task.node_id), own.view) if own else {},
         state=task.status.state,
         networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
@@ -60,7 +62,18 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         marks=start_marks(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         rotate_logs=disks.rotates_logs(state),
+        expected_answers=_expected_answers(state, service, task),
     )
+
+
+def _expected_answers(
+    state: ClusterState, service: Service | None, task: Task
+) -> tuple[tuple[str, str], ...]:
+    if service is None or task.status.state >= TaskState.RUNNING or not endpoint_view(task.endpoint).routed:
+        return ()
+    from swarmpy.plan.routes.expectations import expected_answers
+
+    return expected_answers(state, service, task)
 
 
 def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:

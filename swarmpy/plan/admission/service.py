@@ -22,6 +22,7 @@ from swarmpy.model.errors import (
     Unimplemented,
 )
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
@@ -212,10 +213,10 @@ def apply_update(
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     changed |= bool(spec.routes) != bool(service.view.routes)  # routed tasks are on the ingress network
-    if changed or service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
-        previous = (service.spec, service.spec_version, service.auth)
-    else:  # scaling during an update keeps the rollback target
+    if _keeps_rollback_target(state, service, changed=changed):
         previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
+    else:
+        previous = (service.spec, service.spec_version, service.auth)
     updated = replace(
         service,
         spec=text,
@@ -230,6 +231,22 @@ def apply_update(
     stale = command.version != service.version
     updated, warnings = autoscale.settle_count(service, updated, service_view(command.spec), stale=stale)
     return _start_job_iteration(now, state, service, updated), warnings
+
+
+def _keeps_rollback_target(state: ClusterState, service: Service, *, changed: bool) -> bool:
+    """Return whether a change during an unfinished update leaves the previous spec as it is. Scaling does. So
+    does a new version of a routed service whose previous one still runs: the one in between is not known to
+    work.
+    """
+    if service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
+        return False
+    if not changed:
+        return True
+    return bool(service.view.routes and service.previous_spec) and any(
+        task.desired is task.status.state is TaskState.RUNNING
+        and task.spec_version <= service.previous_spec_version
+        for task in state.tasks_of(service.id)
+    )
 
 
 def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:

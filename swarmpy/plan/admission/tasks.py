@@ -16,7 +16,7 @@ from swarmpy.model.lifecycle import (
     TaskState,
     is_valid_transition,
 )
-from swarmpy.model.limits import MAX_EXPOSED_PORTS
+from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.state.changes import Change, Put
@@ -30,6 +30,8 @@ TASK_OVERHEAD_BYTES = 1_000
 """Estimated size of a task, excluding its template."""
 MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH = 4, 200
 """What is stored of the volumes that a task's image declares."""
+MAX_ROUTE_LENGTH = 253 + 200
+"""The longest host and path of a route."""
 
 
 def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
@@ -76,6 +78,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.exposed_ports:
         exposed = status.exposed_ports[:MAX_EXPOSED_PORTS]
         status = replace(status, exposed_ports=tuple(port for port in exposed if 0 < port < 2**16))
+    if status.answers:
+        answers = status.answers[:MAX_PROBES]
+        status = replace(status, answers=tuple((route[:MAX_ROUTE_LENGTH], code) for route, code in answers))
     if status.image_volumes:
         paths = status.image_volumes[:MAX_IMAGE_VOLUMES]
         status = replace(status, image_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))

@@ -398,6 +398,8 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
         return [f"preparing on node {hostname} (pulling image {container.image} if it is missing)"]
     if state == TaskState.READY and task.desired >= TaskState.RUNNING:
         return [f"about to start on node {hostname}"]
+    if waiting := readiness.reported_wait(task):
+        return [f"started on node {hostname}, but gets no requests yet: {waiting}"]
     if state == TaskState.STARTING:
         test = container.healthcheck.test if container.healthcheck else ()
         if test and test[0] != "NONE":

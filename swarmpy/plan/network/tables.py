@@ -295,11 +295,12 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
 
     Nodes that have not yet contacted a new leader count as healthy, so a leader change removes no backends.
     If all of a service's tasks are on suspect nodes they are kept, because they may still respond. After a
-    restore, a node that has not reconnected is suspect for services that have changed since the backup.
+    restore, a node that has not reconnected is suspect for services that have changed since the backup. Of
+    two such tasks in one slot, the older one is on standby (see `plan.orchestrator.standby`).
     """
     changed = {task.service_id for task in tasks if ADOPTED_LABEL in task.labels}
-    healthy: dict[str, list[str]] = {}
-    suspect: dict[str, list[str]] = {}
+    healthy: dict[str, list[Task]] = {}
+    suspect: dict[str, list[Task]] = {}
     for task in tasks:
         if task.status.state != TaskState.RUNNING or (task.desired != TaskState.RUNNING and not task.kept):
             continue
@@ -313,12 +314,20 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
         ):
             state = NodeState.DISCONNECTED
         if state in (NodeState.READY, NodeState.UNKNOWN):
-            healthy.setdefault(task.service_id, []).append(task.id)
+            healthy.setdefault(task.service_id, []).append(task)
         elif state is NodeState.DISCONNECTED:
-            suspect.setdefault(task.service_id, []).append(task.id)
-    for service_id, ids in suspect.items():
-        healthy.setdefault(service_id, ids)
-    return frozenset(task_id for ids in healthy.values() for task_id in ids)
+            suspect.setdefault(task.service_id, []).append(task)
+    for service_id, own in suspect.items():
+        healthy.setdefault(service_id, own)
+    return frozenset(task.id for own in healthy.values() for task in _without_standby(own))
+
+
+def _without_standby(tasks: list[Task]) -> list[Task]:
+    """Return a service's running tasks, except those with a newer one in their slot."""
+    newest: dict[int | str, int] = {}
+    for task in tasks:
+        newest[task.slot_key] = max(task.created_at, newest.get(task.slot_key, 0))
+    return [task for task in tasks if task.kept or task.created_at == newest[task.slot_key]]
 
 
 # ---------------------------------------------------------------- services

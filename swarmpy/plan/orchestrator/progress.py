@@ -18,7 +18,7 @@ from swarmpy.state.snapshot import ClusterState
 class ServiceProgress:
     """Task counts of a service.
 
-    `running` counts live tasks last seen running; unlike in Swarm, tasks on down nodes are excluded.
+    `running` counts the slots with a live task last seen running; unlike in Swarm, none on a down node.
     `desired` is the replica count, or the desired tasks of a global service. `current` counts running tasks
     with the current spec. `completed` applies to jobs.
     """
@@ -50,7 +50,7 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
     done = len({task.slot_key for task in current}) if mode.rolling else completed
     no_overlap = all(len(slot.live) <= 1 for slot in service_slots(state, service))
     return ServiceProgress(
-        running=len(running),
+        running=len({task.slot_key for task in running}),
         desired=mode.desired_tasks(service, tasks),
         completed=completed,
         current=len(current),

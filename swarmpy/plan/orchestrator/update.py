@@ -14,6 +14,7 @@ from swarmpy.plan.orchestrator import drainer, update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
+from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
 from swarmpy.plan.orchestrator.update_pull import PullTasks
@@ -46,25 +47,22 @@ def reconcile_update(
     slot_index.update_pending.clear()
     config = effective_config(service)
     progress = index.progress_at(now, config.delay)
-    changes: list[Change] = []
-    for slot_key in sorted(index.replaced):
-        old, successor = index.replaced[slot_key]
-        changes += [Put(retire(task, now), f"replaced by task {successor.name}") for task in old]
+    changes, standby_ends = _finish_slots(now, service, config, index)
     if status is not None and status.state in PAUSED_STATES:
-        return Plan(tuple(changes))
+        return Plan(tuple(changes), earliest(standby_ends))
     failure_plan = (
         update_failures.apply_failure_action(now, state, service, config, index)
         if index.failed
         else EMPTY_PLAN
     )
     if failure_plan.changes:
-        return Plan((*changes, *failure_plan.changes), failure_plan.wake_at)
+        return Plan((*changes, *failure_plan.changes), now if standby_ends else failure_plan.wake_at)
     monitor_until = progress.last_done_at + monitor_period(config)
     # The status must precede the tasks: only a prefix of a large plan is committed, and failures before the
     # status exists are not attributed to the update.
     changes += _update_status(now, service, progress, monitor_until)
     stranded_until = [until for until in progress.stranded if until > now]
-    wake_times = [*progress.delayed, *progress.failed, *stranded_until]
+    wake_times = [*progress.delayed, *progress.failed, *stranded_until, *standby_ends]
     if active and monitor_until > now:
         wake_times.append(monitor_until)
     busy = progress.in_flight - len(progress.stranded) + len(stranded_until) + len(progress.delayed)
@@ -80,6 +78,26 @@ def reconcile_update(
     for slot_key in batch:
         changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order, pulls=pulls)
     return Plan(tuple(changes), earliest(wake_times))
+
+
+def _finish_slots(
+    now: int, service: Service, config: UpdateConfig, index: UpdateIndex
+) -> tuple[list[Change], list[int]]:
+    """Stop the tasks whose successor runs, and return the times until which others stay on standby."""
+    status = service.update
+    has_failed = status is not None and status.state in PAUSED_STATES and not status.by_user
+    changes: list[Change] = []
+    standby_ends: list[int] = []
+    for slot_key in sorted(index.replaced):
+        old, successor = index.replaced[slot_key]
+        ends = {task.id: standby_until(service, config, task, successor) for task in old}
+        if has_failed and max(ends.values()) > now:
+            changes.append(Put(retire(successor, now), "its update has failed, and the old task still runs"))
+            continue
+        standby_ends += (end for end in ends.values() if end > now)
+        reason = f"replaced by task {successor.name}"
+        changes += (Put(retire(task, now), reason) for task in old if ends[task.id] <= now)
+    return changes, standby_ends
 
 
 def monitor_period(config: UpdateConfig) -> int:

@@ -51,6 +51,13 @@ def addresses_of(container: Container) -> Iterator[tuple[str, str]]:
 
 def serving_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
     """Yield the tasks that should receive traffic. Deliberately independent of the planner's version."""
+    candidates = sorted(_running_tasks(tasks, state), key=lambda task: task.created_at)
+    newest = {(task.service_id, task.slot or task.node_id): task for task in candidates}
+    yield from newest.values()
+
+
+def _running_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
+    """Yield the tasks that could receive traffic, including those on standby."""
     served_services: set[str] = set()
     disconnected: list[Task] = []
     for task in tasks:

@@ -101,12 +101,11 @@ class UpdateChecker:
         if rollback_started and current is not None:
             yield from self._check_rollback(history, old, new, current)
         elif new.spec != old.spec:
-            # Scaling during an active or paused update keeps the rollback target.
-            if (
-                new.spec_version != old.spec_version
-                or previous is None
-                or previous.state not in ("updating", "paused")
-            ):
+            # Scaling during an active or paused update keeps the rollback target. So may a routed service's
+            # next version, which the deployments scenario checks.
+            is_unfinished = previous is not None and previous.state in ("updating", "paused")
+            is_kept = bool(old.view.routes) and new.previous_spec_version == old.previous_spec_version
+            if not (is_unfinished and (new.spec_version == old.spec_version or is_kept)):
                 history.previous = old.spec, old.spec_version
         elif current is not None and current != previous:
             yield from self._check_state_change(new, previous, current)

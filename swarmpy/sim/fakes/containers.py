@@ -34,6 +34,8 @@ class Behaviour:
     """Range of seconds from start until it listens, or None if it never does."""
     port_delays: Mapping[int, float] = field(default_factory=dict)
     """Per-port overrides of `listen_delay`, in seconds, by TCP port."""
+    statuses: tuple[tuple[float, int], ...] = ((0.0, 200),)
+    """How it answers HTTP requests, as (seconds after start, status). With 0, they hang."""
 
     @staticmethod
     def for_image(image: str) -> Behaviour:
@@ -64,6 +66,11 @@ BEHAVIOURS = {
     "broken": Behaviour(startable=False),
     "slow": Behaviour(listen_delay=(0.5, 4.0)),
     "deaf": Behaviour(listen_delay=None),
+    "importing": Behaviour(statuses=((0.0, 0), (30.0, 200))),
+    "warming": Behaviour(statuses=((0.0, 502), (3.0, 200))),
+    "erring": Behaviour(statuses=((0.0, 500),)),
+    "hanging": Behaviour(statuses=((0.0, 0),)),
+    "misconfigured": Behaviour(statuses=((0.0, 0),), runs_for=(0.5, 3.0), exit_code=3),
 }
 
 
@@ -98,6 +105,8 @@ class Container:
     listens_at: float = math.inf
     """Virtual time from which it listens on TCP ports not overridden in `port_listens_at`."""
     port_listens_at: Mapping[int, float] = field(default_factory=dict)
+    statuses: tuple[tuple[float, int], ...] = ()
+    """See `Behaviour.statuses`."""
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
     cores: float = 0.001
     """The CPU that it uses at present. See `set_load`."""
@@ -174,6 +183,11 @@ class Container:
     def is_listening(self, port: int, now: float) -> bool:
         """Whether the container accepts TCP connections on `port` at virtual time `now`."""
         return self.state == "running" and now >= self.port_listens_at.get(port, self.listens_at)
+
+    def status_at(self, now: float) -> int:
+        """Return the HTTP status with which it answers at virtual time `now`, or 0 if it does not."""
+        due = (status for after, status in reversed(self.statuses) if now >= self.start_time + after)
+        return next(due, 0) if self.state == "running" else 0
 
     @property
     def written_volumes(self) -> tuple[str, ...]:

@@ -314,6 +314,7 @@ class Dockerd(Hangable):
         rng = random.Random(f"{container.id} {container.incarnation} listens")  # noqa: S311  deterministic
         wait = math.inf if behaviour.listen_delay is None else rng.uniform(*behaviour.listen_delay)
         container.listens_at = now + wait
+        container.statuses = behaviour.statuses
         container.port_listens_at = {port: now + seconds for port, seconds in behaviour.port_delays.items()}
 
     def _exit_on_schedule(self, container: Container, incarnation: int) -> None:

@@ -7,11 +7,14 @@ import random
 from collections.abc import Iterable, Mapping
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
+from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 
 POLL_LATENCY = (0.0001, 0.002)
 """Range of seconds that one poll takes."""
+ANSWER_POLL_INTERVAL = 0.1
+CLOSED = Answer(error="the connection was closed")
 
 
 class SimSockets:
@@ -20,6 +23,7 @@ class SimSockets:
     def __init__(self, daemon: Dockerd) -> None:
         self.daemon = daemon
         self.poll_count = 0
+        self.probes: list[Probe] = []
         self.host_programs: list[HostSocket] = []
         """The sockets of the host's own programs."""
         self._rng = random.Random(f"{daemon.name} looks")  # noqa: S311  must be deterministic
@@ -38,6 +42,20 @@ class SimSockets:
             for container in daemon.all_containers
             if container.state == "running" and container.pid in ports_by_pid
         }
+
+    async def probe(self, pid: int, probe: Probe) -> Answer:
+        """Return the container's status once it answers. Until then, the request waits in its queue."""
+        loop = self.daemon.loop
+        container = next((one for one in self.daemon.all_containers if one.pid == pid), None)
+        self.probes.append(probe)
+        await asyncio.sleep(POLL_LATENCY[0])
+        if container is None or not container.is_listening(probe.port, loop.now):
+            return Answer(error="connection refused")
+        while container.pid == pid:
+            if status := container.status_at(loop.now):
+                return Answer(status)
+            await asyncio.sleep(ANSWER_POLL_INTERVAL)
+        return CLOSED
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces`. Only the loopback has any."""

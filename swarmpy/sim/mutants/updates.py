@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.api.resources import events
+from swarmpy.plan.agent.tasks import answers
 from swarmpy.plan.orchestrator import update, update_failures
 from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.sim.mutants.base import Patch, bug
@@ -94,3 +95,13 @@ def _snapshot_is_news() -> list[Patch]:
                 yield events._event(kind, "update", item, item.updated_at, {})
 
     return [(events, "_diff_kind", by_identity)]
+
+
+@bug("listening-is-ready", "a routed task gets requests as soon as it listens", scenario="deployments")
+def _listening_is_ready() -> list[Patch]:
+    return [(answers, "judge", lambda *_: answers.Verdict())]
+
+
+@bug("no-standby", "an old routed task stops as soon as the new one answers", scenario="deployments")
+def _no_standby() -> list[Patch]:
+    return [(update, "standby_until", lambda *_: 0)]

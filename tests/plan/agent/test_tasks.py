@@ -351,6 +351,8 @@ def test_a_task_never_runs_without_listening_on_its_routes_port(route, listening
         msgspec.structs.replace(task, assigned=routed), container("running", pid=9, sockets=sockets)
     )
     kinds = {"waits": [readiness.AwaitPorts], "fails": [n.Report, n.Stop], "runs": [n.Report]}
+    if outcome == "waits" and 80 not in listening:
+        assert actions.pop().status.message == "starting: nothing listens on TCP port 80 yet"
     assert [type(action) for action in actions] == kinds[outcome]
 
 

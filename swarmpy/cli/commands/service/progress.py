@@ -337,6 +337,8 @@ class ServiceProgress:
             return
         if status.get("Err"):
             self._writer.update_line(key, status["Err"])
+        elif status["State"] == "starting" and status.get("Message", "").startswith("starting: "):
+            self._writer.update_line(key, status["Message"])
         elif (
             STATE_ORDER.get(task.get("DesiredState", ""), 99) <= RUNNING
             and STATE_ORDER.get(status["State"], 99) <= RUNNING

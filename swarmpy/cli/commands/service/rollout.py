@@ -63,7 +63,11 @@ class CanaryWatch:
         if canary.get("state") == "aborted":
             raise CommandError(canary["summary"])
         self._id = canary["id"] if canary.get("active") else 0
-        return "; ".join(filter(None, (canary["summary"], canary["pending"]))) if self._id else ""
+        return (
+            "; ".join(filter(None, (canary["summary"], canary["pending"], status.get("starting"))))
+            if self._id
+            else ""
+        )
 
 
 @dataclass
@@ -152,6 +156,8 @@ class RolloutProgress:
             self._fail(f"its tasks keep failing: {summary or error}")
         elif self._pending_since is not None and now - self._pending_since >= PENDING_TIMEOUT:
             self._fail(status["pending"])
+        elif status.get("starting"):
+            self.text += f", waiting: {status['starting']}"
         elif status["pending"] or error:
             self.text += f", {status['pending'] or summary or 'last failure: ' + error}"
 

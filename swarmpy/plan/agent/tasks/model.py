@@ -13,6 +13,7 @@ from swarmpy.model.objects import DeviceAccess, TaskStatus
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.agent.tasks.answers import AwaitAnswer, Observation
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import Mounts
 from swarmpy.plan.template import NodeContext
@@ -70,6 +71,8 @@ class Container(msgspec.Struct, frozen=True):
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
     unlimited_logs: bool = False
+    answers: Mapping[str, Observation] = msgspec.field(default_factory=dict)
+    """What it has answered to readiness probes, by route."""
 
     @property
     def task_id(self) -> str:
@@ -193,4 +196,4 @@ class Forget:
 
 
 EngineAction = Pull | Create | Start | Stop | Remove
-Action = Report | EngineAction | readiness.AwaitPorts | Cancel | Forget
+Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | Cancel | Forget

@@ -3,7 +3,8 @@
 Such a task would otherwise get traffic as soon as its process exists, and connections would be refused until
 it listens. A task that has routes or publishes TCP ports therefore stays in STARTING until every target port
 has a listener in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker,
-unless a route's port is closed: such a task fails, so that it never replaces one that serves.
+unless a route's port is closed: such a task fails, so that it never replaces one that serves. A routed
+task must then also answer; see `answers`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
+from swarmpy.model.objects import Task
 from swarmpy.model.specs import SECOND, endpoint_view
 from swarmpy.model.syntax.durations import parse_duration
 
@@ -26,6 +29,8 @@ DEFAULT_WAIT = 10.0
 ROUTE_WAIT = 300.0
 """The same while a route's port is closed. It is long because the task then fails."""
 MAX_WAIT = 3600.0
+CLOCK_TOLERANCE = 0.01
+"""Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +84,7 @@ def awaited_ports(endpoint: str) -> frozenset[int]:
     )
 
 
-def _routes(assigned: AssignedTask) -> list[Route]:
+def served_routes(assigned: AssignedTask) -> list[Route]:
     """Return the routes that lead to the task."""
     if not endpoint_view(assigned.endpoint).routed:
         return []
@@ -91,7 +96,7 @@ def _routes(assigned: AssignedTask) -> list[Route]:
 
 
 def _route_ports(assigned: AssignedTask, exposed: Sequence[int]) -> frozenset[int]:
-    return frozenset(route.port or (exposed[0] if exposed else 0) for route in _routes(assigned)) - {0}
+    return frozenset(route.port or (exposed[0] if exposed else 0) for route in served_routes(assigned)) - {0}
 
 
 def _task_ports(assigned: AssignedTask, exposed: Sequence[int]) -> frozenset[int]:
@@ -124,7 +129,7 @@ class StartedContainer(Protocol):
 
 def route_error(assigned: AssignedTask, one: StartedContainer) -> str:
     """Return why a starting task cannot serve its routes, or "" if it can or still may."""
-    for route in _routes(assigned):
+    for route in served_routes(assigned):
         if error := route.port_error(one.exposed_ports):
             return error
     closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
@@ -147,6 +152,18 @@ def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | s
         if remaining
         else _timeout_message(assigned, closed)
     )
+
+
+def describe_wait(assigned: AssignedTask, one: StartedContainer) -> str:
+    """Return which of its routes' ports a task has yet to open, or "". That wait can take minutes."""
+    closed = _route_ports(assigned, one.exposed_ports) - one.sockets.ports
+    return f"nothing listens on {format_ports(closed)} yet" if closed else ""
+
+
+def reported_wait(task: Task) -> str:
+    """Return what a starting task's agent says that it waits for, or ""."""
+    is_starting = task.status.state is TaskState.STARTING and task.desired is TaskState.RUNNING
+    return task.status.message.partition(": ")[2] if is_starting else ""
 
 
 def missing_ports(

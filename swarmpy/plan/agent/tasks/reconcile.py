@@ -19,7 +19,7 @@ from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
-from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.agent.tasks import answers, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -93,7 +93,7 @@ def after_error(
 def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     """Return the next actions, with at most one Engine action per task, or () if converged.
 
-    `now` (nanoseconds since the epoch) only timestamps statuses. Waits are expressed as `AwaitPorts`.
+    `now` (nanoseconds since the epoch) only timestamps statuses. Waits are expressed as actions.
     """
     by_task: dict[str, list[Container]] = {}
     for container in node_state.containers:
@@ -239,6 +239,7 @@ def _next_status(
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
         if container.alive
         else (),
+        answers=answers.merge(old.answers, container.answers),
     )
 
 
@@ -380,35 +381,66 @@ def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[st
 
 
 def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:
-    actions: list[Action] = []
-    state = local.status.state
     reason = _unhealthy_reason(container) if container.health == "unhealthy" else container.link_error
     reason = violation or reason
     if local.stop_reason or reason:
-        if not local.stop_reason:
-            stopping = msgspec.structs.replace(local.status, container_id=container.id)
-            if state < TaskState.STARTING:
-                stopping = _next_status(now, local, TaskState.STARTING, "starting", container)
-            actions.append(Report(local.id, stopping, reason))
-        return (*actions, Stop(local.id, container.id, _grace(local)))
-    result = readiness.check_ready(local.assigned, container)
-    if state < TaskState.RUNNING and isinstance(result, readiness.AwaitPorts):
-        actions.append(result)
+        return _plan_failure(now, local, container, reason)
+    if local.status.state < TaskState.RUNNING:
+        return _plan_starting(now, local, container)
+    reports = _report_details(now, local, container, local.status.message)
+    return reports or tuple(answers.follow_up(local.assigned, container, local.status.answers))
+
+
+def _plan_failure(now: int, local: LocalTask, container: Container, reason: str) -> tuple[Action, ...]:
+    """Stop a container that should run. Its exit is then reported with `reason`."""
+    stop = Stop(local.id, container.id, _grace(local))
+    if local.stop_reason:
+        return (stop,)
+    stopping = msgspec.structs.replace(local.status, container_id=container.id)
+    if local.status.state < TaskState.STARTING:
+        stopping = _next_status(now, local, TaskState.STARTING, "starting", container)
+    return Report(local.id, stopping, reason), stop
+
+
+def _plan_starting(now: int, local: LocalTask, container: Container) -> tuple[Action, ...]:
+    """Report the task as running once it is healthy or listens, and answers for its routes."""
+    ports = readiness.check_ready(local.assigned, container)
+    if isinstance(ports, readiness.AwaitPorts):
+        note = readiness.describe_wait(local.assigned, container)
+        return (ports, *_report_starting(now, local, container, note))
     checked = container.health in ("", "healthy") and container.state != "paused"  # it then has no health
-    healthy = checked and container.network_ready and not actions
-    target = TaskState.RUNNING if healthy else TaskState.STARTING
-    if state < target:
-        warning = result if healthy and isinstance(result, str) else ""
-        message = _MESSAGES[target] + (f": {warning}" if warning else "")
-        return (
-            *actions,
-            Report(local.id, _next_status(now, local, target, message, container), warning=warning),
-        )
-    updated = _next_status(
-        local.status.at or now, local, state, local.status.message, container, local.status.err
-    )
-    changed = updated != local.status and not actions  # a manual change, or ports published late
-    return (Report(local.id, updated),) if changed else tuple(actions)
+    if not (checked and container.network_ready):
+        reports = _report_starting(now, local, container, "")
+        return reports or _report_details(now, local, container, local.status.message)
+    verdict = answers.judge(local.assigned, container)
+    if verdict.error:
+        return _plan_failure(now, local, container, verdict.error)
+    if verdict.waits:
+        return (*verdict.waits, *_report_starting(now, local, container, verdict.note))
+    warning = ports or verdict.note
+    status = _next_status(now, local, TaskState.RUNNING, _noted(TaskState.RUNNING, warning), container)
+    return (Report(local.id, status, warning=warning),)
+
+
+def _noted(state: TaskState, note: str) -> str:
+    return _MESSAGES[state] + (f": {note}" if note else "")
+
+
+def _report_starting(now: int, local: LocalTask, container: Container, note: str) -> tuple[Action, ...]:
+    """Report what a starting task waits for."""
+    message = _noted(TaskState.STARTING, note)
+    if local.status.state < TaskState.STARTING:
+        return (Report(local.id, _next_status(now, local, TaskState.STARTING, message, container)),)
+    if note == local.status.message.partition(": ")[2]:
+        return ()
+    return _report_details(now, local, container, message)
+
+
+def _report_details(now: int, local: LocalTask, container: Container, message: str) -> tuple[Action, ...]:
+    """Report a change within the same state, such as a manual one or ports that were published late."""
+    old = local.status
+    updated = _next_status(old.at or now, local, old.state, message, container, old.err)
+    return (Report(local.id, updated),) if updated != old else ()
 
 
 def _report_exit(now: int, local: LocalTask, container: Container) -> Report:

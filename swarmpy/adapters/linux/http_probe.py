@@ -1,0 +1,97 @@
+"""One readiness probe over HTTP/1.1 or h2c, from inside a container's network namespace.
+
+The connection needs no route or firewall rule of the cluster, and the image needs no tools. Only the status
+is read, within a limit on size.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+from typing import Protocol
+
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.model.route_probes import Answer, Probe
+from swarmpy.ports import NetworkError
+
+MAX_BYTES = 256 * 1024
+"""How much of a reply is read while looking for its status."""
+CLOSED = Answer(error="the connection was closed")
+NOT_HTTP = Answer(error="the reply is not HTTP/1.1: check the route's port and protocol")
+_STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9]{2})\s")
+_STATUS_LINE_START = len(b"HTTP/1.1 200 ")
+_END_OF_HEAD = re.compile(rb"\n\r?\n")
+
+
+class _Exchange(Protocol):
+    def data_to_send(self) -> bytes: ...
+
+    def receive(self, data: bytes) -> Answer | None: ...
+
+
+async def ask(pid: int, probe: Probe) -> Answer:
+    """Send `probe` from the network namespace of a process. There is no timeout."""
+    family = socket.AF_INET6 if ":" in probe.address else socket.AF_INET
+    try:
+        with run_in_netns(f"/proc/{pid}/ns/net", socket.socket, family) as sock:
+            sock.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(sock, (probe.address, probe.port))
+            reader, writer = await asyncio.open_connection(sock=sock.dup())  # the transport closes its own
+            try:
+                return await _exchange(reader, writer, probe)
+            finally:
+                writer.transport.abort()
+    except NetworkError as error:
+        return Answer(error=str(error))
+    except OSError as error:
+        return Answer(error=os.strerror(error.errno).lower()) if error.errno else CLOSED
+
+
+async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, probe: Probe) -> Answer:
+    exchange: _Exchange
+    if probe.protocol == "h2c":
+        from swarmpy.adapters.linux.h2c_probe import Http2Exchange
+
+        exchange = Http2Exchange(probe)
+    else:
+        exchange = Http1Exchange(probe)
+    received = 0
+    while received < MAX_BYTES:
+        writer.write(exchange.data_to_send())
+        if not (data := await reader.read(MAX_BYTES)):
+            return CLOSED
+        if (answer := exchange.receive(data)) is not None:
+            return answer
+        received += len(data)
+    return Answer(error="the reply has no status")
+
+
+class Http1Exchange:
+    """A GET request and the status of its response, without I/O."""
+
+    def __init__(self, probe: Probe) -> None:
+        headers = (("host", probe.host), *probe.headers, ("connection", "close"))
+        lines = (f"GET {probe.path} HTTP/1.1", *(f"{name.title()}: {value}" for name, value in headers))
+        self._request = "\r\n".join((*lines, "", "")).encode()
+        self._buffer = b""
+
+    def data_to_send(self) -> bytes:
+        """Return the bytes that have yet to be sent."""
+        data = self._request
+        self._request = b""
+        return data
+
+    def receive(self, data: bytes) -> Answer | None:
+        """Return the answer, or None if it takes more data. Interim responses are skipped."""
+        self._buffer += data
+        while len(self._buffer) >= _STATUS_LINE_START:
+            if not (line := _STATUS_LINE.match(self._buffer)):
+                return NOT_HTTP
+            if (status := int(line[1])) >= 200 or status == 101:
+                return Answer(status)
+            if not (end := _END_OF_HEAD.search(self._buffer)):
+                break
+            self._buffer = self._buffer[end.end() :]
+        return None

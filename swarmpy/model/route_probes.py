@@ -1,0 +1,50 @@
+"""The readiness probe of a routed task: what it asks, what the task answers, and which answer is enough."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"
+"""What a starting task must do for a route: nothing, answer with any status, or pass. With OPTIONAL it still
+gets time to answer, and with PREFER_PASS time to pass.
+"""
+GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
+
+
+def passes(status: int) -> bool:
+    """Return whether an answer with this HTTP status passes the probe. 0 stands for no answer."""
+    return 0 < status < 500
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """A request like those that the proxy sends to a task for a route."""
+
+    route: str
+    """The route's HOST[/PATH]."""
+    address: str
+    port: int
+    protocol: str
+    host: str
+    path: str
+    headers: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def is_grpc_check(self) -> bool:
+        """Whether it calls gRPC's health service instead of sending a GET."""
+        return self.protocol == "h2c" and self.path == GRPC_HEALTH_PATH
+
+    def __str__(self) -> str:
+        request = "the gRPC health check" if self.is_grpc_check else f"GET {self.host}{self.path}"
+        return f"{request} on port {self.port}"
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The result of one probe: an HTTP status, or else why there is none."""
+
+    status: int = 0
+    error: str = ""
+
+
+NO_ANSWER = Answer()

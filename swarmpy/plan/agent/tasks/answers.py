@@ -1,0 +1,192 @@
+"""HTTP readiness for routed tasks.
+
+Many servers open their port before they can serve. A routed task therefore stays in STARTING until it answers
+a probe for each route. The leader says which answer is enough (see `plan.routes.expectations`), going by what
+earlier tasks answered, so a running task is probed at a slowing rate until it has passed once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+from swarmpy.model.limits import MAX_PROBES
+from swarmpy.model.messages import AssignedTask
+from swarmpy.model.route_probes import ANSWER, NO_ANSWER, OPTIONAL, PASS, PREFER_PASS, Answer, Probe, passes
+from swarmpy.plan.agent.tasks import readiness
+
+if TYPE_CHECKING:
+    from swarmpy.model.labels.routes import Route
+
+ERROR_WAIT = 10.0
+"""Seconds for which a task that should pass may answer with a server error. It is short, because the proxy
+may be holding requests meanwhile.
+"""
+NOT_READY = frozenset({502, 503, 504})
+"""The statuses of a server that is warming up or waits for its own backend, which get longer."""
+PREFERRED_NOT_READY_WAIT = 60.0
+"""Seconds for those if the task will get traffic anyway."""
+
+Statuses = tuple[tuple[str, int], ...]
+"""`TaskStatus.answers`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """What a container has answered to the probes for one route."""
+
+    answer: Answer = NO_ANSWER
+    """The latest result."""
+    elapsed: float = 0.0
+    """Seconds since the first probe."""
+    unchanged: float = 0.0
+    """Seconds for which the status has been the same."""
+
+
+@dataclass(frozen=True, slots=True)
+class AwaitAnswer:
+    """Repeat `probe` until it passes. Plan again when the answer changes, and after `timeout` seconds.
+
+    `timeout` is None for a task that is running already. `pid` identifies the network namespace.
+    """
+
+    key: str
+    container_id: str
+    pid: int
+    probe: Probe
+    timeout: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """Whether a starting task answers well enough. With no waits and no error, it is ready."""
+
+    waits: tuple[AwaitAnswer, ...] = ()
+    error: str = ""
+    note: str = ""
+    """What it is waiting for, or a warning about a task that is ready."""
+
+
+class ProbedContainer(readiness.StartedContainer, Protocol):
+    """A container with a live process. Implemented by `model.Container`."""
+
+    @property
+    def answers(self) -> Mapping[str, Observation]:
+        """What it has answered, by route."""
+
+
+def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
+    """Return the verdict on a starting task that listens."""
+    waits: list[AwaitAnswer] = []
+    waiting = warning = ""
+    for route, probe in _probes(assigned, one):
+        seen = one.answers.get(probe.route, Observation())
+        demand = PASS if route.health else dict(assigned.expected_answers).get(probe.route, OPTIONAL)
+        status = seen.answer.status
+        if passes(status) or (status and demand in (OPTIONAL, ANSWER)):
+            continue
+        timeout = _timeout(assigned, demand, status)
+        remaining = min(
+            timeout - (seen.unchanged if status else seen.elapsed), _limit(assigned) - seen.elapsed
+        )
+        outcome = _describe(probe, seen.answer)
+        if remaining > readiness.CLOCK_TOLERANCE:
+            waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining))
+            waiting = waiting or outcome
+        elif demand == PASS or (not status and demand != OPTIONAL):
+            return Verdict(error=f"{outcome} for {timeout:g} s{_advice(route, status)}")
+        else:
+            warning = warning or f"{outcome} for {timeout:g} s"
+    return Verdict(tuple(waits), note=waiting or warning)
+
+
+def follow_up(assigned: AssignedTask, one: ProbedContainer, recorded: Statuses) -> list[AwaitAnswer]:
+    """Return the probes that a running task has yet to pass. `recorded` is from its status."""
+    statuses = dict(recorded)
+    return [
+        AwaitAnswer(assigned.id, one.id, one.pid, probe)
+        for _, probe in _probes(assigned, one)
+        if not passes(statuses.get(probe.route, 0))
+    ]
+
+
+def merge(recorded: Statuses, seen: Mapping[str, Observation]) -> Statuses:
+    """Return the lowest status that the task has given for each route, latest routes last."""
+    best = dict(recorded)
+    for route, observation in seen.items():
+        if status := observation.answer.status:
+            best[route] = min(status, best.get(route, status))
+    return tuple(best.items())[-MAX_PROBES:]
+
+
+def _probes(assigned: AssignedTask, one: ProbedContainer) -> list[tuple[Route, Probe]]:
+    """Return a probe for each port and path. A health check replaces those of routes without `health`."""
+    routes = [route for route in readiness.served_routes(assigned) if route.health or not one.health]
+    if not routes or not (address := _ingress_address(assigned)) or not one.pid or one.sockets.unreadable:
+        return []
+    if not readiness.wait_timeout(assigned.service_labels, routed=True):
+        return []
+    distinct: dict[tuple[int, str], tuple[Route, Probe]] = {}
+    for route in sorted(routes, key=lambda item: not item.health):
+        if (probe := _probe(route, address, one.exposed_ports)).port:
+            distinct.setdefault((probe.port, probe.path), (route, probe))
+    return list(distinct.values())[:MAX_PROBES]
+
+
+def _ingress_address(assigned: AssignedTask) -> str:
+    """Return the address that the proxies connect to: that on the task's last network."""
+    return assigned.networks[-1].addresses[0].partition("/")[0] if assigned.networks else ""
+
+
+def _probe(route: Route, address: str, exposed: Sequence[int]) -> Probe:
+    host = route.host.replace("*", "probe")
+    return Probe(
+        route=route.address,
+        address=address,
+        port=route.port or (exposed[0] if len(exposed) == 1 else 0),
+        protocol=route.protocol,
+        host=host,
+        path=route.health or ("/" if route.strip_path else route.path),
+        headers=tuple(_headers(route, host, address)),
+    )
+
+
+def _headers(route: Route, host: str, address: str) -> Iterator[tuple[str, str]]:
+    """Yield the proxy's headers. Without them, an application may only redirect to HTTPS."""
+    yield "user-agent", "swarmpy-readiness"
+    yield "accept", "*/*"
+    yield "x-forwarded-for", address
+    yield "x-forwarded-host", host
+    yield "x-forwarded-proto", "http" if route.tls == "off" else "https"
+    if route.strip_path and route.path != "/":
+        yield "x-forwarded-prefix", route.path
+
+
+def _limit(assigned: AssignedTask) -> float:
+    """Return the longest wait in seconds. The label only raises it, because it was set for the ports."""
+    return max(readiness.ROUTE_WAIT, readiness.wait_timeout(assigned.service_labels, routed=True))
+
+
+def _timeout(assigned: AssignedTask, demand: str, status: int) -> float:
+    """Return for how many seconds a task may answer with `status`, which is 0 for no answer."""
+    if status in NOT_READY and demand == PREFER_PASS:
+        return PREFERRED_NOT_READY_WAIT
+    if not status or status in NOT_READY:
+        return _limit(assigned)
+    raised = readiness.parse_wait(assigned.service_labels.get(readiness.LABEL, "")) if demand == PASS else 0
+    return max(ERROR_WAIT, raised or 0)
+
+
+def _describe(probe: Probe, answer: Answer) -> str:
+    if answer.status:
+        return f"{probe} got status {answer.status}"
+    return f"{probe} got no answer" + (f" ({answer.error})" if answer.error else "")
+
+
+def _advice(route: Route, status: int) -> str:
+    longer = f"if it needs longer to start, raise the label {readiness.LABEL}"
+    if route.health:
+        return f": see its logs; {longer}"
+    cause = ", unlike with the previous version" if status else ""
+    return f"{cause}: see its logs; {longer}, or name another path with the route option health=/PATH"

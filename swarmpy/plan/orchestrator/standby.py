@@ -1,0 +1,19 @@
+"""Standby tasks: the old task of a routed service keeps running while its replacement is monitored.
+
+It gets no traffic meanwhile (see `plan.network.tables.serving_tasks`). If the replacement fails, the old task
+serves again at once, and a rollback has nothing to start.
+"""
+
+from __future__ import annotations
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import UpdateConfig
+
+
+def standby_until(service: Service, config: UpdateConfig, old: Task, successor: Task) -> int:
+    """Return until when `old` stays beside its running successor (cluster time, ns), or 0."""
+    if not service.view.routes or config.failure_action == "continue":
+        return 0
+    is_fallback = old.status.state is TaskState.RUNNING and old.created_at < successor.created_at
+    return successor.state_since + config.monitor if is_fallback else 0

@@ -1,0 +1,127 @@
+"""The deployments scenario: a routed service with default settings gets versions that fail in every way."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.route_probes import passes
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.fakes.containers import Container
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.state.snapshot import ClusterState
+
+SERVICE, HOST = "web", "shop.test"
+GOOD = ("app", "importing", "warming", "slow")
+BAD = ("erring", "hanging", "misconfigured", "crash", "fleeting", "deaf")
+"""Images whose behaviour is in `fakes.containers`. A fleeting task answers, and dies within 5 s."""
+FAULTS = ("kill-leader",)
+"""Faults that stop no container, so that a good task must run at all times."""
+
+
+def _spec(image: str, replicas: int) -> str:
+    labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
+    template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": replicas}}
+    return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
+
+
+def _is_good(image: str) -> bool:
+    return image.partition(":")[0] in GOOD
+
+
+class DeploymentScenario(LeaderFaultScenario):
+    """Rounds of one new version, perhaps with a drain, a scale or another version during its update.
+
+    No proxy may have a task that does not answer, and a task of a good version must always be able to serve.
+    """
+
+    NAME, ROUNDS = "deployments", 5
+
+    def __init__(self, seed: int, **options: Any) -> None:
+        super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
+        self._has_served = False
+        self._replicas = self._rng.choice((1, 1, 3))
+
+    def _containers(self) -> dict[str, Container]:
+        running = (one for item in self.sim.machines.values() for one in item.dockerd.all_containers)
+        return {one.labels[TASK_LABEL]: one for one in running if one.state == "running"}
+
+    def _check(self) -> None:
+        if not self._has_served:
+            return
+        now, containers = self.sim.loop.now, self._containers()
+        if not any(_is_good(one.image) and passes(one.status_at(now)) for one in containers.values()):
+            self.sim.report_violation("good-task-kept", "no task of a good version answers")
+        for machine in self.sim.machines.values():
+            config = machine.kernel.proxy.config
+            servers = (
+                server for backend in (config.backends if config else ()) for server in backend.servers
+            )
+            for one in (containers[server.task_id] for server in servers if server.task_id in containers):
+                if not passes(one.status_at(now)):
+                    self.sim.report_violation("answers-first", f"{one.name} gets requests, but cannot serve")
+
+    async def _deploy(self, control: ControlPlane, state: ClusterState, image: str = "") -> None:
+        """Deploy `image`, or only the replica count."""
+        if (service := state.services.get(SERVICE)) is None:
+            await control.submit(CreateService(id=SERVICE, spec=_spec(image, self._replicas)))
+        else:
+            spec = _spec(image or service.view.task_template.container.image, self._replicas)
+            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=spec))
+
+    async def _set_availability(
+        self, control: ControlPlane, state: ClusterState, key: str, value: str
+    ) -> None:
+        node = state.nodes[key]
+        spec = json.dumps(json.loads(node.spec) | {"Availability": value})
+        await control.submit(UpdateNode(node=node.id, version=node.version, spec=spec))
+
+    async def _interfere(self, version: int) -> None:
+        """Do something else to the service while its update may be in progress."""
+        await asyncio.sleep(self._rng.choice((0.05, 1.0, 3.0, 8.0)))
+        choice = self._rng.choice(("nothing", "fault", "fault", "scale", "deploy", "drain"))
+        if choice == "fault":
+            await self._strike()
+        elif choice == "scale":
+            self._replicas = self._rng.choice((1, 2, 3))
+            await self._attempt(self._deploy)
+        elif choice == "deploy":
+            await self._attempt(partial(self._deploy, image=f"{self._rng.choice(GOOD + BAD)}:{version}b"))
+        elif choice == "drain" and (used := sorted({task.node_id for task in self._state.tasks} - {""})):
+            await self._attempt(partial(self._set_availability, key=self._rng.choice(used), value="drain"))
+
+    def _unsettled(self) -> Iterator[str]:
+        yield from self._missing_nodes()
+        if (service := self._state.services.get(SERVICE)) is None:
+            yield "the service has not been created"
+        elif not compute_progress(self._state, service).converged:
+            yield f"the service has not converged: {service.update}"
+        elif not _is_good(image := service.view.task_template.container.image):
+            yield f"the service still has the image {image}"
+
+    async def main(self) -> None:
+        """Form the cluster, create the service and run the rounds."""
+        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim.heal()
+        await self._wait_for(self._missing_nodes)
+        await self._attempt(partial(self._deploy, image="app:0"))
+        await self._wait_for(self._unsettled)
+        self._has_served = True
+        for version in range(1, self.ROUNDS + 1):
+            await self._attempt(partial(self._deploy, image=f"{self._rng.choice(GOOD + BAD)}:{version}"))
+            await self._interfere(version)
+            sim.heal()
+            await self._wait_for(self._unsettled)
+            for node in self._state.nodes:
+                if node.view.availability == "drain":
+                    await self._attempt(partial(self._set_availability, key=node.id, value="active"))
+        observer.cancel()
+        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
+            sim.report_violation("no-crash", error)

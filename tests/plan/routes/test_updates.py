@@ -1,0 +1,204 @@
+"""Updates of a routed service: what its tasks must answer, standby tasks, and the default failure action."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
+from swarmpy.model.specs.defaults import service_with_defaults
+from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.orchestrator.update_failures import fail_update
+from swarmpy.state.changes import Put
+from tests.plan.harness import make_node
+from tests.plan.test_routes import Cluster
+
+ROUTE = "shop.test,port=80"
+VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
+BIND = {"Type": "bind", "Source": "/srv/data", "Target": "/data"}
+
+
+class Site(Cluster):
+    def __init__(self, answer=200, *, mount=None, affinity="", routes=ROUTE, replicas=1, **config):
+        super().__init__(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "ab"))
+        self.put(Put(replace(self.state.cluster, volume_affinity=affinity, feature_level=FEATURE_LEVEL)))
+        self.mounts, self.routes, self.replicas = [mount] if mount else [], routes, replicas
+        self.config = {"UpdateConfig": {"Parallelism": 1, **config}} if config else {}
+        self.release("app:1")
+        self.put(*(Put(replace(task, volumes_surveyed=True)) for task in self.tasks()))
+        self.advance(1)
+        for task in self.live("web"):
+            self.start(task, answer)
+        self.advance(60)
+
+    @property
+    def service(self):
+        return self.state.services["web"]
+
+    def release(self, image, **container):
+        template = {"ContainerSpec": {"Image": image, "Mounts": self.mounts, **container}}
+        self.deploy("web", self.routes, self.replicas, template=template, **self.config)
+
+    def newest(self):
+        return max(self.live("web"), key=lambda task: task.created_at)
+
+    def start(self, task, answer=200):
+        task = self.state.tasks[task.id]
+        answers = (("shop.test", answer),) if answer else ()
+        self.put(Put(replace(task, status=replace(task.status, answers=answers))))
+        self.report(task, TaskState.RUNNING)
+
+    def crash(self, task):
+        self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+
+    def stop_old(self):
+        self.pull_images()
+        for task in self.tasks():
+            if task.desired > task.status.state == TaskState.RUNNING:
+                self.report(task, TaskState.SHUTDOWN)
+
+    def demand(self):
+        return dict(build_assignment(self.newest(), self.service, self.state).expected_answers)["shop.test"]
+
+    def serving(self):
+        return sorted(
+            self.state.tasks[one.id].view.container.image for one in self.table().endpoints if one.serving
+        )
+
+    def images(self):
+        return sorted(task.view.container.image for task in self.running("web"))
+
+
+@pytest.mark.parametrize(("answer", "demand"), [(200, PASS), (404, PASS), (500, ANSWER), (0, OPTIONAL)])
+def test_a_new_version_must_answer_as_well_as_the_old_one(answer, demand):
+    site = Site(answer)
+    site.release("app:2")
+    assert site.demand() == demand
+
+
+def test_a_first_task_must_answer():
+    site = Site(replicas=0)
+    site.replicas = 1
+    site.release("app:1")
+    assert site.demand() == ANSWER
+
+
+@pytest.mark.parametrize("cause", ["crash", "reboot", "drain", "scale"])
+def test_an_unchanged_spec_never_has_to_pass(cause):
+    site = Site()
+    site.release("app:2")
+    site.start(site.newest())
+    site.advance(6)
+    site.stop_old()
+    node = site.newest().node_id.removeprefix("node-")
+    if cause == "crash":
+        site.crash(site.newest())
+    elif cause == "reboot":
+        site.set_node(node, state=NodeState.DOWN)
+    elif cause == "drain":
+        site.set_node(node, availability="drain")
+    else:
+        site.replicas = 2
+        site.release("app:2")
+    assert site.demand() == PREFER_PASS
+
+
+def test_the_old_task_stays_on_standby_for_the_monitor_period():
+    site = Site()
+    site.release("app:2")
+    site.start(site.newest())
+    site.advance(4.9)
+    assert (site.images(), site.serving()) == (["app:1", "app:2"], ["app:2"])
+    assert compute_progress(site.state, site.service).running == 1
+    site.advance(0.1)
+    assert (site.images(), site.service.update.state) == (["app:2"], "completed")
+
+
+@pytest.mark.parametrize("action", ["", "pause", "rollback"])
+@pytest.mark.parametrize("failure", ["crash", "errors"])
+def test_a_version_that_fails_after_it_has_started_costs_no_good_task(action, failure):
+    site = Site(FailureAction=action)
+    [good] = site.running("web")
+    site.release("app:2")
+    site.start(site.newest())
+    site.advance(3)
+    if failure == "crash":
+        site.crash(site.newest())
+    else:
+        site.put(*fail_update(site.now, site.state, site.service, "because of errors").changes)
+    site.advance(0)
+    site.advance(60)
+    assert [task.id for task in site.live("web")] == [good.id]
+    assert site.serving() == ["app:1"]
+    assert site.service.update.state == ("paused" if action == "pause" else "rollback_completed")
+
+
+def test_the_standby_task_serves_when_the_new_ones_node_is_lost():
+    site = Site()
+    site.release("app:2")
+    site.start(new := site.newest())
+    site.set_node(new.node_id.removeprefix("node-"), state=NodeState.DISCONNECTED)
+    assert site.serving() == ["app:1"]
+
+
+@pytest.mark.parametrize("started", [False, True])
+def test_two_bad_versions_in_a_row_roll_back_to_the_good_one(started):
+    site = Site()
+    site.release("app:2")
+    if started:
+        site.start(site.newest())
+    site.release("app:3")
+    site.crash(site.newest())
+    site.advance(0)
+    site.advance(60)
+    assert site.service.view.task_template.container.image == "app:1"
+    assert site.serving() == ["app:1"]
+
+
+@pytest.mark.parametrize("settings", [{"routes": "", "Order": "start-first"}, {"FailureAction": "continue"}])
+def test_without_a_route_or_with_continue_the_old_task_stops_at_once(settings):
+    site = Site(**settings)
+    site.release("app:2")
+    site.start(site.newest())
+    assert site.images() == ["app:2"]
+
+
+def test_a_service_without_a_route_still_pauses():
+    site = Site(routes="", Order="start-first")
+    site.release("app:2")
+    site.crash(site.newest())
+    assert site.service.update.state == "paused"
+
+
+@pytest.mark.parametrize(("mount", "affinity"), [(VOLUME, "auto"), (VOLUME, ""), (BIND, "auto")])
+def test_a_new_image_that_has_run_on_the_only_copy_of_the_data_is_not_rolled_back(mount, affinity):
+    site = Site(mount=mount, affinity=affinity)
+    site.release("app:2")
+    site.stop_old()
+    assert site.demand() == PASS
+    site.crash(site.newest())
+    assert site.service.update.state == "paused"
+    assert f"{mount['Source']}: if the previous" in site.service.update.message
+    assert site.service.update.message.endswith("run 'swarmpy service rollback web'")
+    assert site.demand() == PREFER_PASS, "nothing else serves, so the pages that work are better than none"
+
+
+@pytest.mark.parametrize("case", ["same image", "never ran", "explicit"])
+def test_a_single_writer_rolls_back_if_nothing_was_migrated_or_the_user_said_so(case):
+    site = Site(mount=VOLUME, affinity="auto", FailureAction="rollback" if case == "explicit" else "")
+    site.release("app:1" if case == "same image" else "app:2", Env=["A=1"])
+    site.stop_old()
+    site.report(site.newest(), TaskState.REJECTED if case == "never ran" else TaskState.FAILED, "error")
+    assert site.service.update.state == "rollback_started"
+
+
+@pytest.mark.parametrize(("mount", "shown"), [(None, "rollback"), (VOLUME, "pause")])
+def test_inspect_shows_a_failure_action_that_is_safe_to_send_back(mount, shown):
+    spec = service_with_defaults(json.loads(Site(mount=mount).service.spec))
+    assert (spec["UpdateConfig"]["FailureAction"], spec["RollbackConfig"]["FailureAction"]) == (
+        shown,
+        "pause",
+    )
