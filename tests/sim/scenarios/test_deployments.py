@@ -11,4 +11,4 @@ pytestmark = pytest.mark.slow
 def test_seed(seed):
     outcome = run_seed("deployments", seed)
     assert outcome.violation is None, f"swarmpy sim --world deployments --seed {seed}"
-    assert outcome.acknowledged > 5
+    assert outcome.acked > 5
