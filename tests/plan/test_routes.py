@@ -100,7 +100,7 @@ def test_tasks_keep_their_port_until_an_update_replaces_them():
         cluster.advance(10)
     assert cluster.ports() == {"a.test": [81, 81, 81]}
     cluster.deploy("web", "a.test,port=82", 3, image="app:2")
-    assert cluster.ports() == {"a.test": [82, 82, 82]}
+    assert cluster.ports() == {"a.test": [81, 81, 81]}, "no task has shown that it serves the new port"
 
 
 def test_an_unclear_port_is_refused_if_running_tasks_show_it():

@@ -102,6 +102,17 @@ class TaskEndpoint(EndpointSpec, frozen=True):
     """The endpoint that a task was created with. `routed` is whether its service had routes then."""
 
     routed: bool = False
+    route_ports: tuple[int, ...] = ()
+    """The ports of those routes, with 0 for the image's own. Tasks from before 0.4.0 have none."""
+
+    def is_outdated_by(self, new: TaskEndpoint) -> bool:
+        """Whether the task must be replaced. Routes can be added and removed, but a new task has to show that
+        it serves a port that takes another's place.
+        """
+        if (self.mode, self.ports, self.routed) != (new.mode, new.ports, new.routed):
+            return True
+        before, after = set(self.route_ports), set(new.route_ports)
+        return bool(before - after and after - before)
 
 
 class ServiceSpec(Spec, frozen=True):

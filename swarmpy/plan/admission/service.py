@@ -45,7 +45,7 @@ from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
-from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
+from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -212,7 +212,7 @@ def apply_update(
     placement.check_satisfiable(service, spec)
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
-    changed |= bool(spec.routes) != bool(service.view.routes)  # routed tasks are on the ingress network
+    changed |= changes_endpoint(service.spec, text)
     if _keeps_rollback_target(state, service, changed=changed):
         previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
     else:

@@ -12,7 +12,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
-from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
+from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -34,7 +34,8 @@ def hold_update(now: int, old: Service, new: Service) -> Service:
 
     Only an update that would replace tasks is held. Its replica count applies at once.
     """
-    new_tasks = new.spec_version != old.spec_version or spec_parts(new.spec) != spec_parts(old.spec)
+    new_tasks = new.spec_version != old.spec_version or spec_parts(new.spec)[0] != spec_parts(old.spec)[0]
+    new_tasks |= changes_endpoint(old.spec, new.spec)
     if new_tasks:
         old, new = replace(old, rolled_back_at=0), replace(new, rolled_back_at=0)
     if old.awaits_start:

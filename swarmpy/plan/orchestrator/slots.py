@@ -111,9 +111,16 @@ def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
 def spec_parts(spec: str) -> tuple[str, str]:
     """Return the JSON of the template and the endpoint of a service's tasks, including unknown fields."""
     template, endpoint = _stored_parts(spec)
-    if ROUTES_LABEL in spec and service_view(spec).routes:  # only the first and the last route affect tasks
-        endpoint = compact_json(json.loads(endpoint) | {"Routed": True})
+    if ROUTES_LABEL in spec and (routes := service_view(spec).routes):
+        ports = sorted({route.port for route in routes if not route.redirect})
+        endpoint = compact_json(json.loads(endpoint) | {"Routed": True, "RoutePorts": ports})
     return template, endpoint
+
+
+def changes_endpoint(old_spec: str, new_spec: str) -> bool:
+    """Return whether a service's tasks are replaced because of the new spec's ports or routes."""
+    old, new = (endpoint_view(spec_parts(spec)[1]) for spec in (old_spec, new_spec))
+    return old.is_outdated_by(new)
 
 
 def _stored_parts(spec: str) -> tuple[str, str]:
@@ -225,7 +232,7 @@ def is_template_dirty(service: Service, template: str, endpoint: str) -> bool | 
     """
     spec_template, spec_endpoint = spec_parts(service.spec)
     same, same_but_placement = _compare_templates(template, spec_template)
-    if endpoint_view(endpoint) != endpoint_view(spec_endpoint):
+    if endpoint_view(endpoint).is_outdated_by(endpoint_view(spec_endpoint)):
         return True
     if same:
         return False

@@ -8,7 +8,7 @@ from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import service_view
+from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.routes.catalog import cluster_routes, cluster_settings
 from swarmpy.state.snapshot import ClusterState
@@ -50,6 +50,8 @@ def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:
         own = {route.address: route.port for route in service_view(canary.spec).routes}
     elif outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
         own = {route.address: route.port for route in service_view(service.previous_spec).routes}
+    elif len(created_with := endpoint_view(task.endpoint).route_ports) == 1 and is_dirty(service, task, None):
+        own = {route.address: created_with[0] for route in service.view.routes}  # its spec was rolled back
     ports = {
         route.port: own.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
         for route in service.view.routes

@@ -202,3 +202,37 @@ def test_inspect_shows_a_failure_action_that_is_safe_to_send_back(mount, shown):
         shown,
         "pause",
     )
+
+
+def test_a_route_with_the_wrong_port_is_rolled_back_and_never_used():
+    site = Site()
+    site.routes = "shop.test,port=81"
+    site.release("app:1")
+    assert site.ports() == {"shop.test": [80]}
+    site.crash(site.newest())
+    site.advance(0)
+    assert (site.ports(), site.service.view.routes[0].port) == ({"shop.test": [80]}, 80)
+
+
+def test_a_rolled_back_task_keeps_its_port_until_it_is_replaced():
+    site = Site(replicas=2)
+    site.routes = "shop.test,port=81"
+    site.release("app:2")
+    site.advance(1)
+    site.start(site.newest())
+    site.advance(6)
+    site.crash(site.newest())
+    site.advance(0)
+    assert site.ports() == {"shop.test": [80, 81]}
+
+
+@pytest.mark.parametrize("started", [False, True])
+def test_scaling_down_during_an_update_keeps_the_last_good_task(started):
+    site = Site()
+    site.replicas = 2
+    site.release("app:2")
+    if started:
+        site.start(next(task for task in site.live("web") if task.slot == 2))
+    site.replicas = 1
+    site.release("app:2")
+    assert site.images() == ["app:1"]

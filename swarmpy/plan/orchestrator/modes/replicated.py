@@ -49,9 +49,8 @@ def scale(
         reason = f"service {service.name} was scaled down to {target}"
         count = min(excess, limit)
         by_number = _requires_its_data(state, service)  # or a slot that waits for its data would go first
-        for slot_key in (
-            sorted(slot_index.filled)[-count:] if by_number else slots_to_remove(slot_index, count)
-        ):
+        choose = _idle_slots_first if service.view.routes else slots_to_remove
+        for slot_key in sorted(slot_index.filled)[-count:] if by_number else choose(slot_index, count):
             changes += _remove_slot(now, slot_index.slots[slot_key], reason)
     else:
         slot_index.drop_locations()
@@ -102,6 +101,16 @@ def _refill_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
 
 def _remove_slot(now: int, slot: Slot, reason: str) -> list[Change]:
     return [Put(retire(task, now, TaskState.REMOVE), reason) for task in slot.tasks]
+
+
+def _idle_slots_first(slot_index: SlotIndex, count: int) -> list[SlotKey]:
+    """Like `slots_to_remove`, but keep what serves longest: slots that are being updated, whose old task may
+    be the last good one, and then others with a running task.
+    """
+    idle = slot_index.locations().not_running
+    ranked = slots_to_remove(slot_index, len(slot_index.filled))
+    ranked.sort(key=lambda slot_key: (slot_key in idle, slot_key not in slot_index.changing))
+    return ranked[-count:]
 
 
 def slots_to_remove(slot_index: SlotIndex, count: int) -> list[SlotKey]:
