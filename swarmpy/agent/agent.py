@@ -236,6 +236,7 @@ class Agent:
             devices=self._devices, volumes=volumes, disks=self.disks,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
+        handlers[image_transfer.PREPARE] = self._worker.images.serve_prepare
         handlers |= self._report_handlers(bind_sources) | snapshot_handlers(volumes, live_volumes, restic)
         self._streams = StreamServer(transport, handlers | self._access_handlers(task_access))
         self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)

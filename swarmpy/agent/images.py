@@ -27,7 +27,7 @@ def _keep_alive(channel: Channel) -> Callable[[int], None]:
 
     def on_progress(_size: int) -> None:
         nonlocal sent_at
-        if loop.time() - sent_at > transfer.IDLE_TIMEOUT / 4:
+        if loop.time() - sent_at > transfer.KEEP_ALIVE_INTERVAL:
             sent_at = loop.time()
             channel.try_send({})
 
@@ -62,10 +62,15 @@ class ImageStreams:
         await transfer.send_blobs(channel, self._store, self._store.digests())
 
     async def _export(self, channel: Channel, params: Body) -> None:
-        """Export an image that the managers have lost. Only a manager, told by `keep`, keeps the blobs."""
+        """Export an image that the managers have lost, or that another node cannot pull. A manager, told by
+        `keep`, leaves it to its replica to remove the blobs.
+        """
         stored = self._store.digests()
         try:
-            local = await self._engine.inspect(engine_tag(str(params["id"])))
+            if task_id := params.get("task"):
+                local = await self._engine.inspect_of_task(str(task_id))
+            else:
+                local = await self._engine.inspect(engine_tag(str(params["id"])))
         except EngineError as error:
             await channel.send({"failed": str(error)})
             return

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from swarmpy.client import contexts
-from swarmpy.client.errors import CommandError, DaemonUnreachableError, rewrite_docker_commands
+from swarmpy.client.errors import (
+    CommandError,
+    ConnectionLostError,
+    DaemonUnreachableError,
+    rewrite_docker_commands,
+)
 from swarmpy.client.http1 import ProtocolError, Response, send_request
 
 if TYPE_CHECKING:
@@ -271,7 +276,7 @@ class Client:
 
     def _lost(self, error: OSError, when: str = "") -> CommandError:
         reason = str(error) or type(error).__name__
-        return CommandError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
+        return ConnectionLostError(f"lost the connection to the daemon at {self.host}{when}: {reason}")
 
 
 def _with_json(headers: dict[str, str] | None, body: Any) -> tuple[dict[str, str] | None, bytes]:

@@ -30,6 +30,10 @@ class CommandError(Exception):
         self.code = code
 
 
+class ConnectionLostError(CommandError):
+    """The connection to the daemon broke during a request."""
+
+
 class DaemonUnreachableError(CommandError):
     """No daemon is listening at the address."""
 

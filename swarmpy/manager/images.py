@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.manager.image_copies import relay
 from swarmpy.manager.store import Store
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan import features, images
+from swarmpy.plan import features, image_copies, images
 from swarmpy.ports import Body, ControlPlane, Peer
 from swarmpy.ports.images import BlobStore
 from swarmpy.state.snapshot import ClusterState
@@ -75,9 +77,17 @@ class ImageReplica:
     # ------------------------------------------------------------ serving
 
     async def serve_request(self, peer: Peer, body: Body) -> Body:
-        """Serve `image.request`: open a stream on which the calling node can read the image's blobs."""
+        """Serve `image.request`: open a stream on which the calling node can read the image's blobs.
+
+        With `copy`, the image is a registry's, and comes from another node.
+        """
         state, image_id = await self._control.read_state(), str(body.get("image"))
         node, image = state.nodes.get(peer.node_id), state.images.get(image_id)
+        if node is not None and (key := str(body.get("copy") or "")):
+            self._start(
+                node, partial(relay, self._control, node, key, image_copies.sources(state, node, key))
+            )
+            return {}
         if node is None or not image_id or not images.may_fetch(state, node.id, image_id):
             raise PermissionDenied("this node has no task that runs the image")
         if image is None:
@@ -85,12 +95,15 @@ class ImageReplica:
         if not self._has(image):
             self._wake()
             raise Unavailable("this manager has no complete copy")
+        self._start(node, partial(self._send, node, image))
+        return {}
+
+    def _start(self, node: Node, send: Callable[[], Coroutine[None, None, None]]) -> None:
         if Counter(self._transfers.values())[node.id] >= MAX_TRANSFERS_PER_NODE:
             raise Unavailable("too many images are being sent to this node")
-        task = asyncio.create_task(self._send(node, image), name="image-transfer")
+        task = asyncio.create_task(send(), name="image-transfer")
         self._transfers[task] = node.id
         task.add_done_callback(self._transfers.pop)
-        return {}
 
     async def _send(self, node: Node, image: Image) -> None:
         content = {key: value for key, value in msgspec.to_builtins(image).items() if key in SENT_FIELDS}

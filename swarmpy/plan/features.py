@@ -79,6 +79,8 @@ TUNNELS = Feature("WireGuard tunnels", 2)
 CANARIES = Feature("canaries and paused updates", 2)
 ACME_ACCOUNTS = Feature("--acme-agree and external account bindings", 3)
 SHARED_VOLUMES = Feature("shared volumes", 3)
+IMAGE_COPIES = Feature("copies of images between nodes", 3)
+PREPARED_MOVES = Feature("moves that prepare the replacement first", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 

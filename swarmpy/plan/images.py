@@ -19,10 +19,13 @@ from swarmpy.model.images import (
     registry_of,
     repository_of,
 )
-from swarmpy.model.lifecycle import TERMINAL
-from swarmpy.model.objects import ADOPTED_LABEL, Image, Service, Variant
+from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.objects import ADOPTED_LABEL, Image, Service, Task, Variant
 from swarmpy.model.specs import service_view
 from swarmpy.plan import features
+from swarmpy.plan.orchestrator.moves import with_working_spec
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.snapshot import ClusterState
 
 _IMAGE_ID = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})(?::latest)?(?:@sha256:\1[0-9a-f]*)?")
@@ -160,7 +163,7 @@ def blob_sizes(images: Iterable[Image]) -> dict[str, int]:
 
 
 def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
-    """Return whether the node has a task that runs the image and has not ended.
+    """Return whether the node has a task that runs the image and has not ended, or is about to get one.
 
     An adopted task does not count, because its spec is only the node's word.
     """
@@ -168,8 +171,24 @@ def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
         task.status.state not in TERMINAL
         and ADOPTED_LABEL not in task.labels
         and image_id in (pushed_variants(task.view.container).values() or [pushed_id(task.view.container)])
-        for task in state.tasks_on(node_id)
+        for task in (*state.tasks_on(node_id), *arriving_tasks(state, node_id))
     )
+
+
+def arriving_tasks(state: ClusterState, node_id: str) -> Iterator[Task]:
+    """Yield the tasks that the volume moves in progress will start on the node."""
+    for volume in state.moving_volumes():
+        if volume.move is not None and volume.move.target == node_id and volume.move.phase != "failed":
+            yield from successors(state, volume.name, volume.node_id)
+
+
+def successors(state: ClusterState, name: str, node_id: str) -> Iterator[Task]:
+    """Yield the replacement that each task which serves from the node's volume would get after a move."""
+    for task in tasks_using(state, name, node_id):
+        service = state.services.get(task.service_id)
+        if service is not None and task.desired is task.status.state is TaskState.RUNNING:
+            new = new_task(state.at, state, service, task.slot_key, origin="volume")
+            yield with_working_spec(service, new, task)
 
 
 def has_plain_layers(image: Image, config: bytes) -> bool:

@@ -59,6 +59,9 @@ class EngineImages(Protocol):
     async def inspect(self, name: str) -> LocalImage:
         """Return the image with this name."""
 
+    async def inspect_of_task(self, task_id: str) -> LocalImage:
+        """Return the image from which a task's container was created."""
+
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store, which the caller holds. `progress` gets the bytes read so far."""
 

@@ -22,21 +22,36 @@ from swarmpy.ports.images import BlobStore
 
 IDLE_TIMEOUT = 120.0
 """Seconds that a receiver waits for the next message."""
+KEEP_ALIVE_INTERVAL = IDLE_TIMEOUT / 4
 
 RECEIVE = "image.receive"
-"""Answers a node's `image.request` call. The node receives blobs for its Engine."""
+"""Answers a node's `image.request` call. The node receives blobs for its Engine. For a copy from another
+node, the stream begins with what that node sends on `EXPORT`.
+"""
+PREPARE = "image.prepare"
+"""The node gets an image as it would for a task, and sends `{"end": True}`. Until then it sends `{}`."""
 STORE = "image.store"
 """Another manager receives an image's blobs for its store, and holds them until the stream ends."""
 SERVE = "image.serve"
 """The node sends blobs from its store."""
 EXPORT = "image.export"
 """The node exports a pushed image from its Engine and sends `{"image": IMAGE}`, then blobs. Until then it
-sends `{}` while the export makes progress. Without the image, it sends `{"failed": TEXT}`.
+sends `{}` while the export makes progress. Without the image, it sends `{"failed": TEXT}`. With the
+parameter `task`, it exports the image of that task's container.
 """
 LIST = "image.list"
 """The node reports the pushed images in its Engine and the blobs in its store."""
 REMOVE = "image.remove"
 """The node removes pushed images from its Engine."""
+_REQUESTS = ("blob", "verify")
+
+
+class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of `PREPARE`. `image` is its name in the node's Engine."""
+
+    image: str
+    auth: str = ""
+    copy_key: str = ""
 
 
 class CorruptBlobError(Unavailable):
@@ -87,7 +102,7 @@ async def receive_blob(stream: Stream, blob: Blob) -> AsyncGenerator[bytes, None
                 yield data
     except CorruptBlobError:
         await stream.send({"verify": blob.digest})
-        await _next_message(stream)
+        await next_message(stream)
         raise
 
 
@@ -112,15 +127,42 @@ async def copy_missing(stream: Stream, store: BlobStore, image: Image) -> None:
 
 async def receive_export(stream: Stream, known: Image) -> Image:
     """Wait for an `EXPORT` stream's description of the image, and return `known` with those layers."""
-    while not (message := await _next_message(stream)):
+    return replace(known, layers=(await receive_offer(stream)).layers)
+
+
+async def receive_offer(stream: Stream) -> Image:
+    """Wait for an `EXPORT` stream's description of the image."""
+    while not (message := await next_message(stream)):
         pass
+    return _offered(message)
+
+
+def _offered(message: Body) -> Image:
     try:
-        return replace(known, layers=msgspec.convert(message.get("image"), Image).layers)
+        return msgspec.convert(message.get("image"), Image)
     except msgspec.ValidationError:
         raise Unavailable(str(message.get("failed", "malformed message"))[:500]) from None
 
 
-async def _next_message(stream: Stream) -> Body:
+async def relay_offer(sender: Stream, receiver: Stream) -> None:
+    """Pass on what an `EXPORT` stream sends up to its description of the image, unless the export fails."""
+    while not (message := await next_message(sender)):
+        await receiver.send({})
+    await receiver.send({"image": msgspec.to_builtins(_offered(message))})
+
+
+async def relay_blobs(sender: Stream, receiver: Stream) -> None:
+    """Pass on requests for blobs and their answers, until the receiver ends the transfer."""
+    while request := {key: value for key, value in (await receiver.recv()).items() if key in _REQUESTS}:
+        await sender.send(request)
+        while "data" in (message := await next_message(sender)):
+            await receiver.send({"data": message["data"]})
+        await receiver.send({"failed": str(message.get("failed"))} if message else {})
+    await sender.send({"end": True})
+
+
+async def next_message(stream: Stream) -> Body:
+    """Receive a message from a sender. Raises Unavailable if it is silent for too long."""
     try:
         async with asyncio.timeout(IDLE_TIMEOUT):
             return await stream.recv()
@@ -129,7 +171,7 @@ async def _next_message(stream: Stream) -> Body:
 
 
 async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
-    while message := await _next_message(stream):
+    while message := await next_message(stream):
         if not isinstance(data := message.get("data"), bytes) or not data:
             raise Unavailable(str(message.get("failed", "malformed message"))[:500])
         yield data

@@ -16,14 +16,25 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReleaseVolume
-from swarmpy.model.errors import AlreadyExists, ClusterError, NotFound, Unavailable, Unimplemented
+from swarmpy.model.errors import (
+    AlreadyExists,
+    ClusterError,
+    FailedPrecondition,
+    NotFound,
+    Unavailable,
+    Unimplemented,
+)
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import MovePhase, Node, VolumeMove
 from swarmpy.model.streams import volumes as vs
+from swarmpy.plan import features
+from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
+from swarmpy.plan.images import successors
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams import image_transfer as transfer
 from swarmpy.streams.volume_copy import OpenStream, VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Control, Lease
 
@@ -63,11 +74,13 @@ class Move:
         lease = Lease(self._control, holder, names, [source, target], reason)
         async with AsyncExitStack() as stack:
             copies = await self._open_copies(stack, state, names, source, target)
+            await self._prepare_images(names, source, target)
             await self._enter("copying")
             reporter = asyncio.create_task(self._report_counts(), name="move-progress")
             stack.callback(reporter.cancel)
             for copy in copies:
                 await copy.precopy()
+            await self._prepare_images(names, source, target)  # a service may have changed during the copy
             await self._enter("stopping")
             await stack.enter_async_context(lease.held())
             await self._enter("finishing")
@@ -106,6 +119,27 @@ class Move:
             raise AlreadyExists(occupied_message(state, occupied, target.id, draining=draining))
         self.status = replace(self.status, total=total, fallback=max(copy.fallback for copy in copies))
         return copies
+
+    async def _prepare_images(self, names: tuple[str, ...], source: Node, target: Node) -> None:
+        """Have the target get the images of the tasks that the move will stop. An older one cannot."""
+        state = await self._control.read_state()
+        is_able = features.node_level(target.description) >= features.IMAGE_COPIES.level
+        if not is_able or not features.is_available(state, features.IMAGE_COPIES):
+            return
+        tasks = (task for name in names for task in successors(state, name, source.id))
+        for key, task in {image_copy_key(one.service_id, one.template): one for one in tasks}.items():
+            try:
+                image = engine_image(task.view.container, target.description.architecture)
+                params = transfer.PrepareParams(image=image, auth=task.auth, copy_key=key)
+                async with self._open_stream(target, transfer.PREPARE, msgspec.to_builtins(params)) as stream:
+                    while not await transfer.next_message(stream):
+                        pass
+            except (FailedPrecondition, ValueError) as error:
+                raise FailedPrecondition(
+                    f"service {task.service_name} stays on node {source.hostname}, because the target cannot "
+                    f"get its image ({error}). If its registry login has expired, log in and run 'swarmpy "
+                    f"service update --with-registry-auth {task.service_name}'"
+                ) from None
 
     def _check_still_superseded(
         self, before: ClusterState, now: ClusterState, names: tuple[str, ...]

@@ -86,6 +86,13 @@ class DockerImages:
             image_id = found["Id"].removeprefix("sha256:")
         return LocalImage(found["Id"], image_id, found.get("Size") or 0)
 
+    async def inspect_of_task(self, task_id: str) -> LocalImage:
+        """Return the image from which a task's container was created."""
+        query = {"all": "1", "filters": json.dumps({"label": [f"{TASK_LABEL}={task_id}"]})}
+        if not (containers := await self._client.request("GET", "/containers/json", query=query)):
+            raise EngineError("the task's container has been removed")
+        return await self.inspect(containers[0]["ImageID"])
+
     async def export(self, local: LocalImage, progress: Callable[[int], None]) -> Image:
         """Copy an image to the blob store."""
         from swarmpy.adapters.images.archive import unpack

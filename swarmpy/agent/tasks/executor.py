@@ -6,16 +6,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
-from swarmpy.agent.tasks.images import ImagePuller, untracked
+from swarmpy.agent.tasks.image_supply import ImageSupply
+from swarmpy.agent.tasks.images import untracked
 from swarmpy.agent.tasks.log_rotation import LogRotation
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
-from swarmpy.model.images import id_in_tag
 from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
 from swarmpy.plan.agent.tasks.model import Create, EngineAction, Pull, Remove, Start, Stop
@@ -58,29 +59,25 @@ class TaskExecutor:
         disks: DiskMonitor | None = None,
     ) -> None:
         self._devices, self._volumes = devices, volumes
-        self._mounts, self._fetcher, self._on_progress = mounts, fetcher, on_progress
+        self._mounts, self._on_progress = mounts, on_progress
         self._engine, self._networks, self._sockets = engine, networks, sockets
-        self._track = disks.fetching if disks else untracked
+        self.images = ImageSupply(engine, fetcher, disks.fetching if disks else untracked)
         self.log_rotation = LogRotation(engine) if disks else None
-        self._creates, self._starts, self._puller = (
-            ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD),
-            ConcurrencyLimiter(MAX_CONCURRENT_STARTS),
-            ImagePuller(engine, self._track),
-        )
+        self._creates = ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD)
+        self._starts = ConcurrencyLimiter(MAX_CONCURRENT_STARTS)
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
     async def execute(self, action: EngineAction) -> str:
-        """Execute `action` and return the new container's ID, or "" if it creates none.
+        """Execute `action` and return the ID of the container that it creates, the name of the image that it
+        pulls, or "".
 
         Raises EngineError or AlreadyCreatedError.
         """
         match action:
-            case Pull() if self._fetcher is not None and (image_id := id_in_tag(action.image)):
-                async with self._track(action.image):
-                    await self._fetcher.fetch(image_id, lambda text: self._on_progress(action.key, text))
             case Pull():
-                await self._puller.fetch(action.image, action.auth)
+                progress = partial(self._on_progress, action.key)
+                return await self.images.provide(action.image, action.auth, action.copy_key, progress)
             case Create():
                 async with self._creates.acquire():
                     with suppress(TimeoutError):

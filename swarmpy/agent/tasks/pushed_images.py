@@ -1,4 +1,4 @@
-"""Fetches pushed images from the managers and loads them into the Engine.
+"""Fetches pushed images, and copies of a registry's images, from the managers and loads them into the Engine.
 
 The agent calls `image.request` on a manager, which checks that the node has a task with that image and opens
 a stream to it. Blobs go from the stream straight into the Engine, and each is checked against its digest.
@@ -80,7 +80,7 @@ class ImageFetcher:
         self._limit = asyncio.Semaphore(MAX_CONCURRENT_FETCHES)
         self._fetches: dict[str, _Fetch] = {}
         self._expected: dict[str, tuple[asyncio.Future[tuple[Channel, Body]], asyncio.Event]] = {}
-        """By image ID, the stream that a manager was asked for and the event that releases it."""
+        """By image ID or copy key, the stream that a manager was asked for and the event that releases it."""
 
     async def fetch(self, image_id: str, progress: Progress) -> None:
         """Ensure that the Engine has the image. Raises EngineError."""
@@ -95,6 +95,34 @@ class ImageFetcher:
             fetch.listeners.remove(progress)
             if not fetch.listeners:
                 del self._fetches[image_id]
+
+    async def copy(self, key: str, progress: Progress) -> str:
+        """Load the image that `key` stands for from another node (see `plan.image_copies`), under the tag of
+        a pushed image. Return its ID, or "" if no node has it. Raises EngineError.
+        """
+        fetch, problem = _Fetch(listeners=[progress]), ""
+        addresses = self._addresses()
+        while addresses:
+            reused_layers = fetch.reuse_layers
+            try:
+                async with self._limit, self._open(addresses[0], key, {"copy": key}) as (channel, _):
+                    progress("the registry refused the image: copying it from another node")
+                    offered = await transfer.receive_offer(channel)
+                    image = _checked(offered, offered.id)
+                    if not await self._engine.has_image(engine_tag(image.id)):
+                        await self._load(channel, image, fetch)
+                    return image.id
+            except (ClusterError, RemoteError, TransportError) as error:
+                code = error.code if isinstance(error, RemoteError) else type(error).__name__
+                if code == "NotFound":
+                    return ""
+                if code != "PermissionDenied":  # as a manager before 0.4.0 answers
+                    problem = error.message if isinstance(error, RemoteError) else str(error)
+                if fetch.reuse_layers == reused_layers:
+                    del addresses[0]
+        if problem:
+            raise EngineError(problem)
+        return ""
 
     async def accept(self, channel: Channel, params: Body) -> None:
         """Serve the stream `RECEIVE`: lend it to the fetch that asked for it."""
@@ -111,8 +139,8 @@ class ImageFetcher:
             await asyncio.sleep(delay)
             for address in self._addresses():
                 try:
-                    async with self._open(address, image_id) as (channel, image):
-                        return await self._load(channel, image, fetch)
+                    async with self._open(address, image_id, {"image": image_id}) as (channel, params):
+                        return await self._load(channel, _checked(params.get("image"), image_id), fetch)
                 except (ClusterError, RemoteError, TransportError) as error:
                     errors[address] = str(error)
                     logger.info("image fetch failed: image=%s manager=%s error=%s", image_id, address, error)
@@ -133,22 +161,21 @@ class ImageFetcher:
         return [address for _, address in sorted(self._managers(), key=rank) if address]
 
     @asynccontextmanager
-    async def _open(self, address: str, image_id: str) -> AsyncIterator[tuple[Channel, Image]]:
-        stream, released = self._expected[image_id] = (
+    async def _open(self, address: str, key: str, body: Body) -> AsyncIterator[tuple[Channel, Body]]:
+        stream, released = self._expected[key] = (
             asyncio.get_running_loop().create_future(),
             asyncio.Event(),
         )
         try:
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT):
-                    body = {"image": image_id}
                     await self._transport.call(address, "image.request", body, timeout=REQUEST_TIMEOUT)
                     channel, params = await stream
             except TimeoutError:
                 raise Unavailable("it did not open a stream in time") from None
-            yield channel, _checked(params, image_id)
+            yield channel, params
         finally:
-            del self._expected[image_id]
+            del self._expected[key]
             released.set()
 
     async def _load(self, channel: Channel, image: Image, fetch: _Fetch) -> None:
@@ -196,10 +223,10 @@ class ImageFetcher:
         return transfer.receive_blob(channel, blob)
 
 
-def _checked(params: Body, image_id: str) -> Image:
+def _checked(description: object, image_id: str) -> Image:
     """Return the image that a stream offers. Its ID then vouches for the configuration and the layers."""
     try:
-        image = msgspec.convert(params.get("image"), Image)
+        image = description if isinstance(description, Image) else msgspec.convert(description, Image)
     except msgspec.ValidationError as error:
         raise Unavailable(f"malformed image description: {error}") from None
     well_formed = all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in image.blobs)

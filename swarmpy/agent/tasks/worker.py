@@ -177,6 +177,7 @@ class Worker:
             engine, network.engine_networks, sockets, mounts, fetcher, self._report_progress,
             devices=self._devices, volumes=volumes, disks=disks,
         )  # fmt: skip
+        self.images = self._executor.images
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
@@ -456,13 +457,13 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
-            container_id = await self._executor.execute(action)
+            result = await self._executor.execute(action)
             if isinstance(action, Pull):
-                self._update_task(action.key, prepared=True)
+                self._update_task(action.key, prepared=True, image=result)
                 needs_poll = False
             if isinstance(action, Create):
-                self._just_created[action.key], needs_poll = created_container(container_id, action), False
-                self._exits.record_created(container_id)
+                self._just_created[action.key], needs_poll = created_container(result, action), False
+                self._exits.record_created(result)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
             self._backoff.record_failure(
                 action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"

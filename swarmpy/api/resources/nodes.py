@@ -13,7 +13,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
-from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
 _ROLES = tuple(role.api_name for role in Role)
@@ -89,9 +89,13 @@ class NodesApi:
         return web.Response()
 
     async def progress(self, request: web.Request) -> web.Response:
-        """Report the tasks that are leaving a node, from one consistent cluster state."""
+        """Report the tasks that are leaving a node, from one consistent cluster state.
+
+        ?follow= has the comma-separated names of services whose slots without a running task are `unserved`.
+        """
         state = await self._context.control().read_state()
         node = lookup.node(state, request.match_info["id"])
+        followed = dict.fromkeys(request.query.get("follow", "").split(","))
         return render.json_response(
             {
                 "id": node.id,
@@ -99,7 +103,8 @@ class NodesApi:
                 "state": node.status.state.api_name,
                 "availability": node.view.availability,
                 "role_pending": node.role.api_name != node.view.role,
-                "tasks": [asdict(item) for item in departures(state, node)],
+                "tasks": [asdict(item) for item in departures(state, node, self._context.clock.now())],
+                "unserved": list(map(asdict, unserved_slots(state, followed))),
             }
         )
 

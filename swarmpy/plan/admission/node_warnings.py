@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import Availability, Role, TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan.nodes.status import availability
+from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity, constraints
 from swarmpy.plan.volumes.notes import departure_warnings
@@ -54,10 +55,14 @@ def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
             left = len(tasks) - room.count
             which = "its task" if len(tasks) == 1 else f"its {len(tasks)} tasks"
             which = f"{left} of {which}" if room.count else which
+            elsewhere = (task for task in state.tasks_of(service.id) if task.node_id != new.id)
+            is_last = not room.count and not any(task.status.state is TaskState.RUNNING for task in elsewhere)
+            stays = is_last and service.view.routes and not moves.is_bounded(service)
+            outcome = "keep serving its routes there" if stays else "stop, and stay pending"
             yield (
                 f"service {service.name}: no other node can take {which} on node {new.hostname} "
-                f"({room.reason}); {'it' if left == 1 else 'they'} will stop, and stay "
-                f"pending until a node fits: see 'swarmpy explain {service.name}'"
+                f"({room.reason}); {'it' if left == 1 else 'they'} will {outcome} "
+                f"until a node fits: see 'swarmpy explain {service.name}'"
             )
 
 

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from functools import partial
 
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.diagnostics.explain import task_report
-from swarmpy.plan.diagnostics.failures import describe_cause, is_failure
+from swarmpy.plan.diagnostics.failures import describe_cause, failure_message, is_failure
 from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.orchestrator import drainer, moves
 from swarmpy.plan.orchestrator.enforcer import is_evicted
-from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots
-from swarmpy.plan.volumes.mounts import is_moving, moving_volume
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots, with_state
+from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
+from swarmpy.plan.volumes.mounts import is_moving, moving_volume, node_name
 from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.snapshot import ClusterState
 
 MAX_MOVE_RETRIES = 2
 """Retries of a volume move that a client waits for. The leader goes on trying."""
+MAX_FAILING_TIME = 60 * SECOND
+"""How long (ns) a client waits for a move whose replacements fail. By then, two nodes have been tried."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,13 +40,14 @@ class Departure:
     waits: tuple[str, ...] = ()
     """What keeps a replacement that has a node from running."""
     error: str = ""
-    """Why a volume has repeatedly failed to move."""
+    """Why the task stays on the node, or why a volume has repeatedly failed to move."""
+    service: str = ""
 
 
-def departures(state: ClusterState, node: Node) -> list[Departure]:
+def departures(state: ClusterState, node: Node, now: int = 0) -> list[Departure]:
     """Return the slots that are leaving the node, and those that left and are not running elsewhere yet.
 
-    The node's volumes that are being moved follow them.
+    The node's volumes that are being moved follow them. `now` is cluster time in ns.
     """
     leaving = [
         task for task in state.tasks_on(node.id)
@@ -58,10 +65,50 @@ def departures(state: ClusterState, node: Node) -> list[Departure]:
         slot = slots.get((task.service_id, task.slot_key))
         elsewhere = [other for other in slot.live if other.node_id != node.id] if slot else []
         departure = _departure(state, slot, task, elsewhere[-1] if elsewhere else None)
+        if slot is not None and moves.is_displaced(state, task):
+            departure = replace(departure, error=_why_it_stays(max(now, state.at), state, slot, task))
         was_moved = task.status.state == TaskState.SHUTDOWN or is_evicted(task)
         if not departure.left or (was_moved and departure.replacement not in ("", "running")):
             found[departure.name] = departure
     return [*(found[name] for name in sorted(found)), *_volume_departures(state, node)]
+
+
+def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]:
+    """Return the slots of these replicated services that no task serves.
+
+    A client that follows a drain needs them once the task that left the node has dropped out of the history.
+    """
+    found = []
+    for service in filter(None, map(state.service_named, names)):
+        for slot in service_slots(state, service) if not service.view.is_job else ():
+            last = slot.newest
+            is_served = any(task.status.state is TaskState.RUNNING for task in slot.live)
+            if not is_served and isinstance(slot.slot_key, int) and (slot.live or is_failure(last)):
+                left = with_state(last, state.at, TaskState.SHUTDOWN, "")
+                found.append(_departure(state, slot, left, slot.live[-1] if slot.live else last))
+    return found
+
+
+def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
+    """Return why the displaced task is not expected to leave without a person's help, or ""."""
+    service, new = state.services[task.service_id], slot.newest
+    if drainer.is_held_by_volume(state, service, task):
+        return "no other node can take its volume, and nothing else serves its routes"
+    if moves.is_bounded(service) or not moves.is_unfinished_move(new):
+        return ""
+    failed = new if is_failure(new) else state.tasks.get(new.replaces)
+    has_lasted = now > int(new.labels[moves.STARTED_LABEL]) + MAX_FAILING_TIME
+    if failed is not None and is_failure(failed) and (has_lasted or drainer.has_run_out_of_attempts(slot)):
+        return f"its replacement failed on node {node_name(state, failed.node_id)}: {failure_message(failed)}"
+    if new.desired > TaskState.RUNNING:
+        return ""
+    if new.status.state < TaskState.ASSIGNED:
+        is_due = now > new.created_at + PLACEMENT_TIMEOUT
+        if is_due and moves.would_leave_routes_unserved(state, service):
+            return f"nothing else serves its routes, and its replacement has nowhere to go: {new.status.err}"
+    elif now > moves.deadline(service, new) + 2 * SECOND:  # the drainer acts within a second, if at all
+        return f"its replacement is not running: {'; '.join(task_report(state, slot, new).waits)}"
+    return ""
 
 
 def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
@@ -75,19 +122,20 @@ def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
 def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: Task | None) -> Departure:
     left = not holds_resources(task.status.state)
     name = f"{task.service_name}.{task.slot}" if isinstance(task.slot_key, int) else task.service_name
+    departure = partial(Departure, name, left, service=task.service_name)
     detail = "stopped" if left else "stopping" if task.desired > TaskState.RUNNING else "running"
     if slot is None or replacement is None:
         waiting = (
             "running while its volume is copied" if moving_volume(state, task) else "waiting for its turn"
         )
-        return Departure(name, left, "", waiting if detail == "running" else detail)
+        return departure("", waiting if detail == "running" else detail)
     status, target = replacement.status, state.nodes.get(replacement.node_id)
     if target is None:
         problem = f"has nowhere to go: {status.err or 'not scheduled yet'}"
         detail += f"; its replacement {'waits for its volume' if moving_volume(state, task) else problem}"
-        return Departure(name, left, status.state.api_name, detail)
+        return departure(status.state.api_name, detail)
     detail += f"; its replacement is {status.state.api_name} on node {target.hostname}"
     waits = task_report(state, slot, replacement).waits
     if (previous := state.tasks.get(replacement.replaces)) is not None and is_failure(previous):
         waits += (f"the previous attempt ended with {describe_cause(previous)}",)
-    return Departure(name, left, status.state.api_name, detail, waits)
+    return departure(status.state.api_name, detail, waits)

@@ -352,7 +352,10 @@ def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple
     if service is not None and moves.is_displaced(cluster_state, task):
         if (replacement := slot.live[-1]).id == task.id:
             return [f"will be moved {_when_moved(cluster_state, task)}: {broken}"], 0
-        return [f"will stop once its replacement runs: {broken}"], moves.deadline(service, replacement)
+        if moves.prepares_first(service, slot.live):
+            return [f"will stop once its replacement is prepared: {broken}"], 0
+        until = moves.deadline(service, replacement) if moves.is_bounded(service) else 0
+        return [f"will stop once its replacement runs: {broken}"], until
     if stop_first.LABEL in task.labels and state < TaskState.RUNNING:
         waits.append(
             f"stop-first, because it did not fit beside the old task: {task.labels[stop_first.LABEL]}"

@@ -1,16 +1,25 @@
 """Drainer: moves the running tasks of drained nodes, and evicted ones, in their service's update order and
 parallelism.
 
-The limit applies per service, however many nodes are drained, and is shared with a rolling update. Every wait
-is bounded, except that a task whose volume is being moved is left to that move. Deadlines are checked once a
-second, which makes the wake-up time independent of what later steps of the same plan do to the new tasks.
+A task is stopped only once its replacement can run: in stop-first order, once that has its image and its
+container. `_Waits.gives_up` has the exceptions. A task whose volume is being moved is left to that move.
+
+The limit applies per service, however many nodes are drained, and is shared with a rolling update. Deadlines
+are checked once a second, which makes the wake-up time independent of what later steps of the same plan do to
+the new tasks.
 """
 
 from __future__ import annotations
 
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import features
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.restart import replacement_reason
@@ -19,13 +28,17 @@ from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, new_task, retire
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
 from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
+RETRY_INTERVAL = 30 * SECOND
+"""How long (ns) a task stays before its move begins again, once the restart policy has ended the attempts."""
+
 
 def finish_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
-    """End the start-first moves whose replacement runs, has timed out or is no longer needed."""
+    """End the moves whose replacement can take over, is waited for no longer, or is no longer needed."""
     if not slot_index.changing:
         return EMPTY_PLAN
     waits = _Waits(now, state, service, slot_index)
@@ -35,13 +48,17 @@ def finish_moves(now: int, state: ClusterState, service: Service, slot_index: Sl
         displaced = [task for task in older if moves.is_displaced(state, task)]
         if not displaced and not (older and moves.is_move(newest)):
             continue
+        is_preparing = newest.id in waits.preparing
         if newest.status.state == TaskState.RUNNING:
             changes += [Put(retire(task, now), f"moved: replaced by task {newest.name}") for task in older]
         elif not displaced:
-            if not (moves.is_rebalancing(service, newest) or _is_update(state, service, older[-1], newest)):
+            is_wanted = moves.is_rebalancing(service, newest) or _is_update(state, service, older[-1], newest)
+            if is_preparing or not is_wanted:
                 changes.append(Put(retire(newest, now), f"task {older[-1].name} no longer has to move"))
-        elif waits.timed_out(newest) or waits.has_nowhere_to_go(newest):
+        elif (is_preparing and newest.status.state == TaskState.READY) or waits.gives_up(newest):
             reason = f"stopped waiting for replacement {newest.name}, which is {newest.status.state.api_name}"
+            if is_preparing:  # its wait for the old task to stop begins now
+                changes.append(Put(replace(newest, not_before=max(newest.not_before, now)), reason))
             changes += [Put(retire(task, now), reason) for task in displaced]
     return Plan(tuple(changes))
 
@@ -55,14 +72,13 @@ def start_moves(now: int, state: ClusterState, service: Service, slot_index: Slo
     waits = _Waits(now, state, service, slot_index)
     if not leaving and all(waits.timed_out(slot.live[-1]) for slot in waits.moving):
         return EMPTY_PLAN
-    queued = [slot for slot in leaving if len(slot.live) == 1 and not moving_volume(state, slot.live[0])]
+    queued = [
+        slot for slot in leaving if len(slot.live) == 1 and _may_begin(waits.tick, state, service, slot)
+    ]
     config, paced = service.view.update, moves.move_timeout(service.view.labels) > 0
     if queued and paced and config.parallelism:
         limit = min(limit, max(0, config.parallelism - sum(map(waits.is_busy, slot_index.slots.values()))))
-    overlap = paced and service.update_order == "start-first"
-    changes = [
-        change for slot in queued[:limit] for change in _move(now, state, service, slot, overlap=overlap)
-    ]
+    changes = [change for slot in queued[:limit] for change in _move(now, state, service, slot)]
     return Plan(tuple(changes), waits.tick + SECOND)
 
 
@@ -77,15 +93,50 @@ def _is_update(state: ClusterState, service: Service, old: Task, new: Task) -> b
     return old.spec_version != new.spec_version and is_dirty(service, old, state.nodes.get(old.node_id))
 
 
-def _move(now: int, state: ClusterState, service: Service, slot: Slot, *, overlap: bool) -> list[Change]:
+def is_held_by_volume(state: ClusterState, service: Service, task: Task) -> bool:
+    """Return whether a displaced task stays for its routes' sake until a node can take its volume."""
+    if moving_volume(state, task) or affinity_of(state, service) != AUTO:
+        return False
+    return bool(exclusive_volumes(state, service, task)) and moves.would_leave_routes_unserved(state, service)
+
+
+def has_run_out_of_attempts(slot: Slot) -> bool:
+    """Return whether the restart policy has ended the attempts of the slot's move."""
+    last = slot.newest
+    return last.desired > TaskState.RUNNING and moves.is_unfinished_move(last) and exited_on_its_own(last)
+
+
+def _outlasts(service: Service, replacement: Task) -> bool:
+    """Return whether the old task stays although `replacement` has failed or timed out. Without routes, it is
+    enough that the replacement got a container: it may be unable to run beside the old task.
+    """
+    state = replacement.status.state
+    is_prepared = state >= TaskState.READY and state is not TaskState.REJECTED
+    return not moves.is_bounded(service) and (bool(service.view.routes) or not is_prepared)
+
+
+def _may_begin(tick: int, state: ClusterState, service: Service, slot: Slot) -> bool:
     [old] = slot.live
-    if moves.is_unfinished_move(slot.newest) and exited_on_its_own(slot.newest):
-        overlap = False  # the restart policy ended this move's attempts, so there is nothing to wait for
+    if moving_volume(state, old) or is_held_by_volume(state, service, old):
+        return False
+    must_rest = has_run_out_of_attempts(slot) and _outlasts(service, slot.newest)
+    return not must_rest or tick > slot.newest.state_since + RETRY_INTERVAL
+
+
+def _move(now: int, state: ClusterState, service: Service, slot: Slot) -> list[Change]:
+    [old] = slot.live
+    is_futile = has_run_out_of_attempts(slot) and not _outlasts(service, slot.newest)
+    waits = moves.move_timeout(service.view.labels) > 0 and not is_futile
+    overlap = waits and service.update_order == "start-first"
+    # An older leader would start a stop-first replacement beside the old task.
+    keeps_old = overlap or (waits and features.is_available(state, features.PREPARED_MOVES))
     desired = TaskState.RUNNING if overlap else TaskState.READY
     task = new_task(now, state, service, slot, origin="move", replaces=old.id, desired=desired)
     reason = replacement_reason(state, old)
     created = Put(moves.as_replacement(service, task, old, now), f"replaces task {old.name}: {reason}")
-    return [created] if overlap else [Put(retire(old, now), f"task {old.name} shut down: {reason}"), created]
+    return (
+        [created] if keeps_old else [Put(retire(old, now), f"task {old.name} shut down: {reason}"), created]
+    )
 
 
 class _Waits:
@@ -96,6 +147,9 @@ class _Waits:
         self.tick = now - now % SECOND
         changing = (slot_index.slots[slot_key] for slot_key in slot_index.changing)
         self.moving = [slot for slot in changing if moves.is_unfinished_move(slot.live[-1])]
+        self.preparing = {
+            slot.live[-1].id for slot in self.moving if moves.prepares_first(service, slot.live)
+        }
         self._placement_timeout = PLACEMENT_TIMEOUT
         if any(self._is_stranded(slot) for slot in self.moving):
             self._placement_timeout = SECOND  # the cluster has been found to be full: do not wait each time
@@ -104,11 +158,21 @@ class _Waits:
         """Return whether the move timeout has passed for a task that is not running yet."""
         return self.tick > moves.deadline(self._service, task)
 
+    def gives_up(self, task: Task) -> bool:
+        """Return whether the displaced task is stopped although its replacement `task` cannot take over."""
+        if self.has_nowhere_to_go(task):
+            return not self._is_needed_by_routes
+        return self.timed_out(task) and not _outlasts(self._service, task)
+
+    @cached_property
+    def _is_needed_by_routes(self) -> bool:
+        return moves.would_leave_routes_unserved(self._state, self._service)
+
     def has_nowhere_to_go(self, task: Task) -> bool:
         """Return whether the task is due to start and has been without a node for too long. A short wait is
         normal, for example while nodes reconnect to a new leader.
         """
-        is_due = task.desired == TaskState.RUNNING or task.only_pulls
+        is_due = task.desired == TaskState.RUNNING or task.only_pulls or task.id in self.preparing
         unplaced = task.status.state < TaskState.ASSIGNED and is_due
         return unplaced and self.tick > max(task.created_at, task.updated_at) + self._placement_timeout
 

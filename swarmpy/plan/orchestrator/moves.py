@@ -6,7 +6,7 @@ The move's timeout therefore survives a leader change and does not depend on the
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -82,6 +82,32 @@ def is_rebalancing(service: Service, task: Task) -> bool:
 def is_withdrawn(task: Task) -> bool:
     """Return whether a rebalance gave the task up before it ran. Its slot then counts as untouched."""
     return REBALANCE_LABEL in task.labels and task.desired > TaskState.RUNNING and is_unfinished_move(task)
+
+
+def prepares_first(service: Service, live: Sequence[Task]) -> bool:
+    """Return whether the newest of a slot's `live` tasks is a stop-first replacement that is prepared while
+    its predecessor still runs.
+    """
+    if len(live) < 2 or live[-1].desired is not TaskState.READY or not is_move(live[-1]):
+        return False
+    return service.update_order != "start-first"
+
+
+def is_bounded(service: Service) -> bool:
+    """Return whether the user has set a move timeout. A task then stops after it, whatever is to follow."""
+    return TIMEOUT_LABEL in service.view.labels
+
+
+def would_leave_routes_unserved(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's displaced tasks must stay while they have nowhere to go, because no other
+    task serves its routes.
+    """
+    if is_bounded(service) or not service.view.routes:
+        return False
+    tasks = (task for task in state.tasks_of(service.id) if not task.is_canary)
+    return all(
+        is_displaced(state, task) for task in tasks if task.desired is task.status.state is TaskState.RUNNING
+    )
 
 
 def deadline(service: Service, task: Task) -> int:

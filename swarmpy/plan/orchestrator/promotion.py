@@ -14,6 +14,7 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.network import draining
+from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.affinity import exclusive_volumes
@@ -24,13 +25,15 @@ STOP_TIMEOUT = 60 * SECOND
 """How long a replacement waits for the old task to stop, in addition to its delay (as in SwarmKit)."""
 
 
-def promote_ready_tasks(now: int, state: ClusterState, _service: Service, slot: Slot) -> Plan:
+def promote_ready_tasks(now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
     """Start the slot's waiting replacements that are due, and set a wake-up time for the others."""
     changes: list[Change] = []
     wake_times: list[int] = []
     for task in slot.live:
         if task.desired != TaskState.READY or task.status.state in TERMINAL or task.only_pulls:
             continue
+        if task is slot.live[-1] and moves.prepares_first(service, slot.live):
+            continue  # the drainer has yet to stop its predecessor
         if any(ADOPTED_LABEL in old.labels for old in stopping_tasks(state, slot, task)):
             continue  # after a restore, the wait is `handover`'s and has no timeout
         start_at, reason = start_time(state, slot, task)

@@ -85,6 +85,7 @@ def _create_replacement(
     displaced = next((task for task in slot.live if moves.is_displaced(state, task)), None)
     others = (task for task in (*slot.tasks, *slot.removing) if task is not displaced)
     must_wait = delay or not all(is_stopped(state, task) for task in others)
+    must_wait = must_wait or (displaced is not None and service.update_order != "start-first")
     task = new_task(
         now,
         state,

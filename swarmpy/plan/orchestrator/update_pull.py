@@ -18,11 +18,13 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULL_LABEL, PULLED_ON_LABEL, Service, Task
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan import features
+from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED
 from swarmpy.plan.scheduler import capacity
+from swarmpy.plan.scheduler.constraints import node_matches
 from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.homes import home_node_id
@@ -42,10 +44,13 @@ class PullTasks:
     def instead_of(self, new: Task, old: Task, slot: Slot) -> Task | None:
         """Return the pull task to create instead of `new`, or None if there is no reason to keep `old`.
 
-        Under an unchanged image name there is nothing to wait for, because a node can use the image it has.
+        Under an unchanged image name there is nothing to wait for, because a node can use the image it has,
+        unless the slot must leave that node.
         """
         serves = old.desired is TaskState.RUNNING and old.status.state is TaskState.RUNNING
-        if not serves or slot.kept or new.view.container.image == old.view.container.image:
+        if not serves or slot.kept:
+            return None
+        if new.view.container.image == old.view.container.image and not self._must_leave(new, old):
             return None
         if not features.is_available(self._state, features.PULL_TASKS):  # an older leader would start it
             return None
@@ -58,6 +63,13 @@ class PullTasks:
             new, template=_pull_template(new.template), endpoint="{}", desired=TaskState.READY,
             node_id=node_id, labels={**new.labels, PULL_LABEL: ""},
         )  # fmt: skip
+
+    def _must_leave(self, new: Task, old: Task) -> bool:
+        """Return whether `new` has to run on another node than `old`, and one can take it."""
+        node = self._state.nodes.get(old.node_id)
+        if node is None or (is_usable(node) and node_matches(new.view.placement.constraints, node)):
+            return False
+        return bool(capacity.estimate(self._state, new, 1, self._state.nodes, lambda _: False).count)
 
     def _would_move(self, new: Task, old: Task) -> bool:
         """Return whether to let the scheduler choose, because a node has fewer tasks than `old` leaves.

@@ -18,7 +18,7 @@ class Replies:
     def __init__(self, *replies):
         self.remaining = list(replies)
 
-    def get(self, _path):
+    def get(self, _path, **_query):
         if isinstance(reply := self.remaining.pop(0), Exception):
             raise reply
         return reply
@@ -55,7 +55,24 @@ def test_wait_lasts_until_the_replacements_run(capsys):
     assert (replies.remaining, err, out.splitlines()[-1]) == ([], "", "web.1: done")
 
 
-def test_wait_gives_up_on_a_stuck_replacement_and_says_why(capsys):
+def test_wait_gives_up_on_a_stuck_replacement_and_says_why():
     stuck = replaced("starting", waits=["not healthy yet"])
-    wait_for_node(Replies(stuck, stuck, stuck), "id", "drain", count(step=25).__next__)
-    assert capsys.readouterr().err.endswith("is starting, and is not running after 60 s: not healthy yet\n")
+    with pytest.raises(CommandError, match="is starting, and is not running after 60 s: not healthy yet"):
+        wait_for_node(Replies(stuck, stuck, stuck), "id", "drain", count(step=25).__next__)
+
+
+def test_slot_is_not_done_because_its_old_task_has_left_the_history(capsys):
+    first = replaced("rejected", service="web")
+    other = first["tasks"][0] | {"name": "web.2"}
+    reaped = REPORT | {"tasks": [], "unserved": [*first["tasks"], other]}
+    with pytest.raises(CommandError, match=r"^task web\.1 stopped; its replacement is rejected[^\n]*$"):
+        wait_for_node(Replies(first, reaped, reaped), "id", "drain", count(step=25).__next__)
+    assert "done" not in capsys.readouterr().out
+
+
+def test_wait_fails_if_a_task_stays():
+    stays = MOVING | {"service": "web", "error": "its replacement failed on node w2: no access"}
+    with pytest.raises(
+        CommandError, match=r"web\.1 cannot leave node w1, and keeps running there: .*no access"
+    ):
+        wait_for_node(Replies(REPORT | {"tasks": [stays]}), "id", "drain")

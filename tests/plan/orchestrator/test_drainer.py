@@ -73,6 +73,8 @@ def run_to_the_end(stage, key):
         stop_old_tasks(stage)
         if any(task.only_pulls for task in waiting):
             stage.pull_images()
+        elif unprepared := [task for task in waiting if task.status.state < task.desired == TaskState.READY]:
+            stage.report(unprepared[0], TaskState.READY)
         else:
             stage.report(waiting[0], TaskState.RUNNING)
     return min(serving), max(in_flight)
@@ -134,7 +136,7 @@ def test_replacement_that_never_runs_delays_the_drain_by_the_timeout(order, cras
         for task in starting(stage, key) if crashes else ():
             stage.report(task, TaskState.FAILED)
         wait(stage, 10)
-    assert remaining == ([2, 2, 2, 2, 1, 1, 1] if order == "start-first" else [1, 1, 1, 1, 0, 0, 0])
+    assert remaining == [2, 2, 2, 2, 1, 1, 1]
     assert "w1" not in stage.tasks_per_node(key)
 
 
@@ -153,7 +155,7 @@ def test_tasks_with_nowhere_to_go_stop_and_are_reported(order):
     drain(stage, "w1", "w2")
     wait(stage, 9)
     assert len(stage.running(key)) >= 5, "a node may be about to reconnect"
-    wait(stage, 25)
+    wait(stage, 45)
     assert [task.status.state for task in stage.live(key)] == [TaskState.PENDING] * 6
     left = departures(stage.state, stage.state.nodes["node-w1"])
     assert [(item.left, item.replacement) for item in left] == [(True, "pending")] * 3
@@ -225,7 +227,8 @@ def test_node_update_warns_about_tasks_with_nowhere_to_go(constraint, change, wa
 def test_progress_says_what_a_replacement_waits_for():
     stage, key = started(web("stop-first"))
     drain(stage, "w1")
+    stage.report(starting(stage, key)[0], TaskState.READY)
     [stopping] = [task for task in stage.tasks(key) if task.desired > TaskState.RUNNING]
     stage.report(stopping, TaskState.SHUTDOWN)
     [moved] = [item for item in departures(stage.state, stage.state.nodes["node-w1"]) if item.left]
-    assert moved.waits[0].startswith("not yet accepted by node")
+    assert moved.waits[0].startswith("about to start on node")

@@ -135,6 +135,7 @@ def test_crashes_are_counted_across_drains():
         crash(stage, key)
         for _ in range(4):
             stage.set_node("w1", availability="drain")
+            stage.advance(12)
             stage.run_agents()
             stage.set_node("w1", availability="active")
             stage.run_agents()
@@ -158,9 +159,9 @@ def test_drain_skips_restart_delay_but_waits_for_old_task():
     stage, key = started(spec("web", 1), make_node("w1"), make_node("w2"))
     [old] = stage.running(key)
     stage.set_node(old.node_id.removeprefix("node-"), availability="drain")
-    [new] = stage.live(key)
-    assert new.node_id != old.node_id
+    [new] = [task for task in stage.live(key) if task.node_id != old.node_id]
     assert (new.desired, new.not_before) == (TaskState.READY, 0)
+    stage.report(new, TaskState.READY)
     stage.report(old, TaskState.SHUTDOWN)
     assert stage.live(key)[0].desired == TaskState.RUNNING
 
@@ -168,6 +169,7 @@ def test_drain_skips_restart_delay_but_waits_for_old_task():
 def test_draining_the_last_node_leaves_tasks_pending():
     stage, key = started(spec("web", 1), make_node("w1"))
     stage.set_node("w1", availability="drain")
+    stage.advance(12)
     stage.run_agents()
     [task] = stage.live(key)
     assert task.status.state == TaskState.PENDING
@@ -282,13 +284,14 @@ def test_the_enforcer_moves_tasks_off_a_node_that_lost_its_label():
     )
     [old] = stage.running(key)
     stage.set_node("w1", labels={})
+    stage.advance(12)
     stage.run_agents()
     rejected = stage.state.tasks[old.id]
     assert (rejected.status.state, rejected.status.err) == (
         TaskState.REJECTED, "assigned node no longer meets constraints",
     )  # fmt: skip
     [new] = stage.live(key)
-    assert new.not_before == 0, "the restart delay is for crashes"
+    assert new.not_before <= stage.now, "the restart delay is for crashes"
     assert new.status.err == "no suitable node (scheduling constraints not satisfied on 2 nodes)"
 
 
@@ -304,6 +307,7 @@ def test_evicted_task_is_drained_and_keeps_its_address_until_stopped():
     stage.run_agents()
     [old] = stage.running(key)
     stage.set_node(old.node_id.removeprefix("node-"), labels={})
+    stage.report(next(task for task in stage.live(key) if task.id != old.id), TaskState.READY)
     going = stage.state.tasks[old.id]
     assert needs_drain(going, TaskState.RUNNING)
     assert going.status.err == "assigned node no longer meets constraints"
@@ -326,6 +330,7 @@ def test_enforcer_evicts_newest_tasks_when_node_shrinks():
     reserve = {"Resources": {"Reservations": {"NanoCPUs": 10**9}}}
     stage, key = started(spec("web", 3, template=reserve), make_node("w1", cpus=4))
     stage.set_node("w1", about={"nano_cpus": 2 * 10**9})
+    stage.advance(12)
     stage.run_agents()
     states = sorted(task.status.state.api_name for task in stage.tasks(key))
     assert states == ["pending", "rejected", "running", "running"]

@@ -11,10 +11,11 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.format.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 
-MAX_UNAVAILABLE_POLLS = 5
-"""Consecutive polls that may find no leader. The daemon itself waits for one before it fails a poll."""
+MAX_FOLLOWED_SERVICES = 100
+"""The number of services that one poll names, which keeps its URL short enough."""
 PLACEMENT_TIMEOUT, START_TIMEOUT = 2.0, 60.0
 """Seconds that the replacements get, once the node is empty, to be assigned to a node and to run."""
 
@@ -23,47 +24,60 @@ def wait_for_node(
     client: Client, node_id: str, availability: str, now: Callable[[], float] = time.monotonic
 ) -> None:
     """Wait until the node has its requested role and no task is left that must leave it, and then for a
-    limited time until the replacements run. Warns of those that do not.
+    limited time until the replacements run. Warns of those that have nowhere to go.
 
-    Raises CommandError if the node goes down first, or if its availability no longer is `availability`.
+    Raises CommandError if a task cannot leave or its replacement does not run, if the node goes down first,
+    or if its availability no longer is `availability`.
     """
-    status = _poll(client, node_id)
+    status = _poll(client, node_id, {"tasks": []})
     plain = not sys.stdout.isatty() or len(status["tasks"]) > MAX_PROGRESS_BARS
     writer, seen = ProgressWriter(sys.stdout, plain=plain), set[str]()
     try:
         while _show(writer, status, seen):
             _check(status, availability)
             time.sleep(POLL_INTERVAL)
-            status = _poll(client, node_id)
+            status = _poll(client, node_id, status)
         emptied_at = now()
         while now() - emptied_at < max(map(_timeout, status["tasks"]), default=0):
             time.sleep(POLL_INTERVAL)
-            status = _poll(client, node_id)
+            status = _poll(client, node_id, status)
             _show(writer, status, seen)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise
-    for task in status["tasks"]:
-        text = f"Warning: task {task['name']} {task['detail']}"
-        if waits := task.get("waits"):
-            text += f", and is not running after {START_TIMEOUT:g} s: {'; '.join(waits)}"
-        warn(escape_control(text))
+    _report_remaining(status["tasks"])
+
+
+def _report_remaining(tasks: list[dict[str, Any]]) -> None:
+    failures = []
+    for task in tasks:
+        text = f"task {task['name']} {task['detail']}"
+        if _is_unplaced(task):
+            warn(escape_control(f"Warning: {text}"))
+        else:
+            text += f", and is not running after {START_TIMEOUT:g} s: {'; '.join(task.get('waits', ()))}"
+            failures.append(escape_control(text.removesuffix(": ")))
+    if failures:
+        raise CommandError("\n".join(failures))
+
+
+def _is_unplaced(task: dict[str, Any]) -> bool:
+    return task["replacement"] in ("", "new", "pending")
 
 
 def _timeout(task: dict[str, Any]) -> float:
-    return PLACEMENT_TIMEOUT if task["replacement"] in ("", "new", "pending") else START_TIMEOUT
+    return PLACEMENT_TIMEOUT if _is_unplaced(task) else START_TIMEOUT
 
 
-def _poll(client: Client, node_id: str) -> Any:
-    path = f"/swarmpy/v1/nodes/{node_id}/progress"
-    for _ in range(MAX_UNAVAILABLE_POLLS):
-        try:
-            return client.get(path)
-        except ApiError as error:
-            if error.status != 503:
-                raise
-            time.sleep(POLL_INTERVAL)
-    return client.get(path)
+def _poll(client: Client, node_id: str, previous: dict[str, Any]) -> Any:
+    """Read the progress. A slot stays in it until it runs, even if its history no longer shows the node."""
+    names = {task["name"] for task in previous["tasks"]}
+    services = sorted({task.get("service", "") for task in previous["tasks"]} - {""})
+    path, follow = f"/swarmpy/v1/nodes/{node_id}/progress", ",".join(services[:MAX_FOLLOWED_SERVICES])
+    status = outlast_outage(lambda: client.get(path, follow=follow), warn)
+    names -= {task["name"] for task in status["tasks"]}
+    unserved = [task for task in status.get("unserved", ()) if task["name"] in names]
+    return status | {"tasks": [*status["tasks"], *unserved]}
 
 
 def _show(writer: ProgressWriter, status: dict[str, Any], seen: set[str]) -> bool:
@@ -83,10 +97,14 @@ def _check(status: dict[str, Any], availability: str) -> None:
     if status["availability"] != availability:
         raise CommandError(f"stopped waiting: node {name} was set to {status['availability']} meanwhile")
     for item in filter(lambda task: task.get("error"), status["tasks"]):
-        raise CommandError(escape_control(
-            f"{item['name']} cannot leave node {name}: {item['error']}. The leader keeps trying: see "
-            "`swarmpy volume ls`."
-        ))  # fmt: skip
+        text, advice = f"{item['name']} cannot leave node {name}", "see `swarmpy volume ls`"
+        if service := item.get("service"):
+            text += ", and keeps running there"
+            advice = (
+                f"see 'swarmpy explain {service}'. To stop it all the same, run 'swarmpy service update "
+                f"--label-add io.swarmpy.move-timeout=0s {service}'"
+            )
+        raise CommandError(escape_control(f"{text}: {item['error']}. The leader keeps trying: {advice}."))
     if status["state"] == "down":
         raise CommandError(
             f"node {name} is down, so it cannot confirm the change: its tasks are rescheduled, but their "

@@ -6,13 +6,14 @@ rejects unsupported settings.
 
 from __future__ import annotations
 
+import hashlib
 import math
 import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.model.images import engine_tag, pushed_id_on
+from swarmpy.model.images import engine_tag, pinned_id, pushed_id_on
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
@@ -70,6 +71,19 @@ def template_context(task: AssignedTask, node: NodeContext) -> TemplateContext:
     )
 
 
+def engine_image(spec: ContainerSpec, architecture: str) -> str:
+    """Return the name of the container's image in a node's Engine. Raises ValueError."""
+    return engine_tag(image_id) if (image_id := pushed_id_on(spec, architecture)) else spec.image
+
+
+def image_copy_key(service_id: str, template: str) -> str:
+    """Return what a node asks for to get the task's image from another node. Tasks with the same key share
+    a copy. A name without a digest may mean another image after any change.
+    """
+    image = template_view(template).container.image
+    return f"{service_id}/{hashlib.sha256((image if pinned_id(image) else template).encode()).hexdigest()}"
+
+
 def create_body(
     task: AssignedTask, node: NodeContext, cluster_id: str, networks: Mapping[str, LocalNetwork]
 ) -> tuple[dict[str, Any], tuple[Connection, ...]]:
@@ -83,7 +97,7 @@ def create_body(
     _reject_unsupported(template, spec)
     ports = _host_ports(task)
     body: dict[str, Any] = {
-        "Image": engine_tag(image_id) if (image_id := pushed_id_on(spec, node.architecture)) else spec.image,
+        "Image": engine_image(spec, node.architecture),
         "Env": [*spec.env, *(f"DOCKER_RESOURCE_{item.kind.upper()}={item.text}" for item in task.generic)],
         "Labels": _labels(task, spec, cluster_id),
         "Tty": spec.tty,

@@ -26,6 +26,8 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     status: TaskStatus
     prepared: bool = False
     """Whether the image has been pulled or found since this process started."""
+    image: str = ""
+    """The name under which it was then in the Engine. A copy from another node has its own."""
     engine_error: str = ""
     """The Engine's error for a failed action. It terminates the task."""
     stop_reason: str = ""
@@ -136,6 +138,8 @@ class Pull:
     key: str
     image: str
     auth: str = ""
+    copy_key: str = ""
+    """What to ask the other nodes for if the registry refuses."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.plan.agent.tasks import answers, readiness
-from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
+from swarmpy.plan.agent.tasks.container import create_body, grace_period, image_copy_key, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
     Cancel,
@@ -311,9 +311,11 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
     except ValueError as error:
         rejected = _next_status(now, local, TaskState.REJECTED, "preparing", None, str(error))
         return (*reports, Report(local.id, rejected))
-    if not local.prepared:
-        return (*reports, Pull(local.id, str(body["Image"]), local.assigned.auth))
     task, devices = local.assigned, _device_request(local)
+    if not local.prepared:
+        key = image_copy_key(task.service_id, task.template)
+        return (*reports, Pull(local.id, str(body["Image"]), task.auth, key))
+    body = {**body, "Image": local.image or body["Image"]}
     return (*reports, Create(local.id, task.name, body, connections, mounts, devices, task.rotate_logs))
 
 
