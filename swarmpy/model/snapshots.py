@@ -18,7 +18,7 @@ TAG = "swarmpy"
 MANIFEST, VOLUME, CLUSTER, PROBE = "manifest", "volume", "cluster", "probe"
 """The roles of restic snapshots. Each has one as a tag."""
 DATA_DIRECTORY = "_data"
-"""The one entry in the restic snapshot of a volume."""
+"""The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
 SHORT_ID_LENGTH = 8
 
@@ -75,7 +75,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot that stored it. Later manifests repeat the entry until there is a newer one."""
     taken_at: int
     size: int = 0
-    """The length of its files, in bytes."""
+    """The length of its files in bytes. From 0.4.0 on, holes and further hard links do not count."""
     method: str = ""
     """Why it is consistent: `freeze`, `unchanged` (nothing wrote to it meanwhile) or `command`."""
     labels: dict[str, str] = {}

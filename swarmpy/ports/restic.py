@@ -31,7 +31,7 @@ class IncompleteListingError(ResticError):
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """A new restic snapshot: its ID or a prefix of that, the length of its files, and the bytes added."""
+    """A new restic snapshot: its ID or a prefix of that, the bytes of its data, and the bytes added."""
 
     id: str
     size: int
@@ -94,7 +94,7 @@ class Restic(Protocol):
         """Yield a file of a snapshot. An error can follow the last chunk."""
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
-        """Write a snapshot's files into the directory `target`."""
+        """Write a volume's files into the directory `target`, as they were and in no more space."""
 
     async def expired(
         self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str

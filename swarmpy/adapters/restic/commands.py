@@ -6,9 +6,10 @@ import asyncio
 import os
 import re
 import secrets
+import shutil
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -16,9 +17,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from swarmpy.adapters.restic import exact, extras
 from swarmpy.adapters.restic.process import LockedError, Process, is_running, read_line, run
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import TAG, Lock, ResticSnapshot, process_name
+from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, Lock, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
 from swarmpy.ports import MAX_CHUNK_BYTES
 from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
@@ -36,6 +38,8 @@ LOCK_RETRY_DELAYS = (0, 2, 5, 10, 15, 30)
 MAX_REPLAYED_BYTES = 64 << 20
 """How much of a stream is kept for another attempt. restic reads nothing before it has its lock."""
 FORGET_BATCH = 1000
+MAX_EXTRAS_BYTES = 256 << 20
+_NOT_IN_SNAPSHOT = "not found in snapshot"
 _NO_OTHER_PROCESSES = ("unshare", "--pid", "--fork", "--kill-child", "--")
 _PACKS_READ = re.compile(rb"(\d+)\.\d+% +\d+ / \d+ packs")
 _REMOTE_FILE_SYSTEM = re.compile(r"nfs4?|cifs|smb3|ceph|lustre|fuse\.(sshfs|rclone|s3fs|glusterfs|ceph-fuse)")
@@ -95,6 +99,19 @@ def _file_system(path: str) -> str:
     with suppress(OSError, subprocess.SubprocessError, IndexError):
         return subprocess.check_output(command, text=True, timeout=ANSWER_TIMEOUT).split()[-1]  # the topmost
     return ""
+
+
+def _free_space(path: str) -> int:
+    """Create a directory unless it exists, and return the free bytes of its file system. This blocks."""
+    try:
+        Path(path).mkdir(mode=0o700, exist_ok=True)
+        return shutil.disk_usage(path).free
+    except OSError as error:
+        raise ResticError(f"cannot use {path}: {error.strerror}") from None
+
+
+def _snapshot_path(path: str) -> str:
+    return f"/{DATA_DIRECTORY}/{extras.decode(path)}"
 
 
 def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
@@ -197,7 +214,8 @@ class ResticCommands:
         progress: Callable[[int], None] | None = None,
     ) -> Saved:
         """Store DIRECTORY/ENTRY. restic never chooses the parent: its choice may be of a failed attempt."""
-        command = (*_backup_command(host, tags), f"--parent={parent}" if parent else "--force", "--", entry)
+        basis = f"--parent={parent}" if parent else "--force"
+        command = (*_backup_command(host, tags), basis, "--", entry, extras.FILE)
         untrusted = f"{directory}/{entry}" if live else ""
 
         async def attempt() -> Saved:
@@ -206,7 +224,9 @@ class ResticCommands:
             ) as restic:
                 return await _follow_backup(restic, progress, live=live)
 
-        return await self._when_unlocked(repository, attempt)
+        async with exact.recorded(directory, entry, live=live) as size:
+            saved = await self._when_unlocked(repository, attempt)
+        return Saved(saved.id, size, saved.added)
 
     async def backup_stream(
         self,
@@ -248,10 +268,45 @@ class ResticCommands:
             await restic.finish()
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
-        """Write a snapshot's files into `target`. It takes no lock, so it needs no write access."""
+        """Write a volume's files into `target`. It takes no lock, so it needs no write access."""
+        root, failure = f"{target}/{DATA_DIRECTORY}", "cannot restore the volume's files exactly"
+        command = ("restore", "--no-lock", "--quiet", f"--target={target}")
+        if (found := await self._extras(repository, snapshot)) is None:
+            await self._output(repository, *command, "--", snapshot)
+            if await asyncio.to_thread(os.path.isdir, root):
+                await exact.run_script(failure, "dig", root)
+            return
+        separate = exact.written_separately(found, await asyncio.to_thread(_free_space, target))
+        paths = (_snapshot_path(path) for entry in separate for path in entry.paths)
         await self._output(
-            repository, "restore", "--no-lock", "--quiet", f"--target={target}", "--", snapshot
+            repository, *command, *map(exact.exclusion, (f"/{extras.FILE}", *paths)), "--", snapshot
         )
+        for path in (entry.paths[0] for entry in separate):
+            dump = ("dump", "--no-lock", "--quiet", "--", snapshot, _snapshot_path(path))
+            try:
+                await self._answer(repository, dump, wrapper=(*exact.SCRIPT, "write", root, path))
+            except ResticError as error:
+                if not (found.live and _NOT_IN_SNAPSHOT in str(error)):
+                    raise
+        await exact.run_script(failure, "apply", root, stdin=msgspec.json.encode(found))
+
+    async def _extras(self, repository: Repository, snapshot: str) -> extras.Extras | None:
+        """Return what a snapshot says of the things that restic loses. Those before 0.4.0 say nothing."""
+        data = bytearray()
+        try:
+            async with aclosing(self.dump(repository, snapshot, f"/{extras.FILE}")) as chunks:
+                async for chunk in chunks:
+                    data += chunk
+                    if len(data) > MAX_EXTRAS_BYTES:
+                        raise ResticError(
+                            f"the snapshot's {extras.FILE} is too large: restore it with restic"
+                        )
+        except ResticError as error:
+            if _NOT_IN_SNAPSHOT in str(error):
+                return None
+            raise
+        found: extras.Extras = _decode(bytes(data), extras.Extras)
+        return found
 
     async def expired(
         self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
@@ -380,10 +435,11 @@ class ResticCommands:
             with suppress(LockedError):
                 return await attempt()
             await asyncio.sleep(delay)
-            await self._output(repository, "unlock", limit=ANSWER_TIMEOUT)
-            for lock in await self.locks(repository):
-                if await self.has_ended(lock):
-                    await self.unlock(repository, lock)
+            with suppress(ResticError):  # this node may not be allowed to remove locks
+                await self._output(repository, "unlock", limit=ANSWER_TIMEOUT)
+                for lock in await self.locks(repository):
+                    if await self.has_ended(lock):
+                        await self.unlock(repository, lock)
         return await attempt()
 
 

@@ -44,6 +44,8 @@ _NOISE = re.compile(
 _CONFIG_RETRY, _MAX_CONFIG_RETRIES = re.compile(r"^\w+\(<config/.*? retrying after \S+: "), 2
 """Recent versions would try for 15 minutes to open a repository that is missing or refuses the keys."""
 _VANISHED, _INCOMPLETE = "no such file or directory", 3
+_LOST_ATTRIBUTE = "can not obtain extended attribute"
+"""After this warning, restic still exits with 0."""
 _MISSING = re.compile(
     r"repository does not exist|unable to open config file.*(no such file|does not exist)", re.IGNORECASE
 )
@@ -74,6 +76,7 @@ class Process:
         self._errors: list[str] = []
         self._unreadable: set[str] = set()
         """The files that a backup left out, unless restic said that they had vanished."""
+        self._lost_attribute = False
         self._collector = asyncio.create_task(self._collect_errors())
 
     async def _collect_errors(self) -> None:
@@ -82,6 +85,7 @@ class Process:
             text, item = _parse_error(line.decode(errors="replace").rstrip())
             if item and _VANISHED not in text:
                 self._unreadable.add(item)
+            self._lost_attribute |= _LOST_ATTRIBUTE in text
             text, retried = _CONFIG_RETRY.subn("unable to open config file: ", text)
             self._errors = [*self._errors[-_MAX_ERROR_LINES:], text]
             if retried and self._errors.count(text) == _MAX_CONFIG_RETRIES:
@@ -94,7 +98,7 @@ class Process:
         await asyncio.wait([self._collector])
         if live and status == _INCOMPLETE and not await asyncio.to_thread(self._any_exists):
             return
-        if status:
+        if status or (self._lost_attribute and not live):
             raise self.error(f"restic ended with status {status}")
 
     @property
@@ -103,8 +107,7 @@ class Process:
         return bool(self._errors)
 
     def _any_exists(self) -> bool:
-        """Older versions often give no reason for a file, and then its absolute path."""
-        return any(not item.startswith("/") or os.path.lexists(item) for item in self._unreadable)
+        return not all(map(_has_vanished, self._unreadable))
 
     def error(self, default: str) -> ResticError:
         """Return the error that the output so far describes."""
@@ -151,6 +154,16 @@ class Process:
     async def _discard_output(self) -> None:
         while await self.stdout.read(MAX_CHUNK_BYTES):
             pass
+
+
+def _has_vanished(item: str) -> bool:
+    """Older versions often give no reason for a file, and then its absolute path, made valid UTF-8."""
+    try:
+        os.lstat(item)
+    except (OSError, ValueError) as error:
+        is_exact = item.startswith("/") and "\N{REPLACEMENT CHARACTER}" not in item
+        return is_exact and isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
 
 
 def is_running(lock: Lock) -> bool:
@@ -246,7 +259,7 @@ async def run(
                 *prefix, program, *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
                 env=repository.env | env, cwd=directory, limit=MAX_CHUNK_BYTES, start_new_session=True,
             )  # fmt: skip
-        except OSError as error:
+        except (OSError, ValueError) as error:
             raise ResticError(f"cannot start restic: {error}") from error
         process = Process(started, repository, Path(ssh_log))
         try:

@@ -24,9 +24,12 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import groupby
 from pathlib import Path
 
 BLOCK_BYTES = 128 << 10
+PAGE_BYTES = 4096
+"""The smallest hole."""
 SETTLE_TIME = 2.0
 """Seconds within which a further write may leave a file's timestamps as they are."""
 MIN_RESERVE = 128 << 20
@@ -36,10 +39,12 @@ CHANGED = 75
 
 _TRACKED_FILE_SYSTEMS = {0xEF53, 0x58465342, 0x9123683E, 0xF2F52010}
 """ext4, XFS, Btrfs and F2FS set a file's times at the first write to a clean mapped page. tmpfs does not."""
-_RACES = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.EINVAL}
+RACES = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.EINVAL}
 """The errors when a name is removed or replaced while it is read."""
 _WRITE_AND_WAIT = 7
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_PUNCH_HOLE_KEEP_SIZE = 3
+_ZERO_PAGE = bytes(PAGE_BYTES)
+DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _libc = ctypes.CDLL(None, use_errno=True)
 
 Signature = tuple[int, int, int, int]
@@ -56,7 +61,8 @@ def check_room(directory: str | Path, size: int, written: int = 0) -> None:
 
 
 @contextmanager
-def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
+def opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
+    """Yield a descriptor of `name` in the directory `parent`."""
     descriptor = os.open(name, flags, 0o600, dir_fd=parent)
     try:
         yield descriptor
@@ -65,12 +71,12 @@ def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
 
 
 @contextmanager
-def _regular_file(parent: int, name: str) -> Iterator[int]:
-    """Open a file for reading. A device or FIFO that has taken its place is not opened."""
-    with _opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as handle:
+def regular_file(parent: int, name: str, access: int = os.O_RDONLY) -> Iterator[int]:
+    """Open a file. A device or FIFO that has taken its place is not opened."""
+    with opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as handle:
         if not stat.S_ISREG(os.fstat(handle).st_mode):
             raise OSError(errno.ENOENT, "it was replaced")
-        with _opened(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NOATIME) as descriptor:
+        with opened(f"/proc/self/fd/{handle}", access | os.O_NOATIME) as descriptor:
             yield descriptor
 
 
@@ -103,7 +109,64 @@ def _next_data(descriptor: int, offset: int, size: int) -> int:
         return size
 
 
-def _attributes(path: str) -> dict[str, bytes]:
+def data_ranges(descriptor: int, offset: int, size: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each part of a file between two offsets that is not a hole."""
+    while (start := _next_data(descriptor, offset, size)) < size:
+        try:
+            offset = max(min(os.lseek(descriptor, start, os.SEEK_HOLE), size), start + 1)
+        except OSError as error:
+            if error.errno != errno.ENXIO:  # it was truncated meanwhile
+                raise
+            return
+        yield start, offset
+
+
+def _has_filled_hole(origin: int, copy: int, start: int, end: int) -> bool:
+    """Return whether the copy takes space between two offsets where the original takes none."""
+    ranges = list(data_ranges(origin, start, end))
+    return not all(
+        any(first <= low and high <= last for first, last in ranges)
+        for low, high in data_ranges(copy, start, end)
+    )
+
+
+def runs(block: bytes) -> Iterator[tuple[int, int, bool]]:
+    """Split a block into runs of pages. Yield the start and end of each, and whether it has only zeros."""
+    if len(block) % PAGE_BYTES == 0 and _ZERO_PAGE not in block:
+        yield 0, len(block), False
+        return
+    pages = (block[start : start + PAGE_BYTES] for start in range(0, len(block), PAGE_BYTES))
+    start = 0
+    for is_zero, run in groupby(pages, _ZERO_PAGE.startswith):
+        end = start + sum(map(len, run))
+        yield start, end, is_zero
+        start = end
+
+
+def punch(descriptor: int, offset: int, length: int) -> bool:
+    """Make a hole of whole pages, and return whether the file system can."""
+    arguments = ctypes.c_int64(offset), ctypes.c_int64(length + -length % PAGE_BYTES)
+    if not _libc.fallocate(descriptor, _PUNCH_HOLE_KEEP_SIZE, *arguments):
+        return True
+    if (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
+        raise OSError(code, os.strerror(code))
+    return False
+
+
+def _write(descriptor: int, data: bytes, offset: int) -> None:
+    if os.pwrite(descriptor, data, offset) < len(data):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def write_sparse(descriptor: int, block: bytes, offset: int) -> None:
+    """Write a block that begins at a page and ends at one or at the file's end, with holes for its zeros."""
+    for start, end, is_zero in runs(block):
+        if not is_zero or not punch(descriptor, offset + start, end - start):
+            _write(descriptor, block[start:end], offset + start)
+
+
+def attributes(path: str) -> dict[str, bytes]:
+    """Return the extended attributes, of a symbolic link its own."""
     try:
         names = os.listxattr(path, follow_symlinks=False)
     except OSError as error:
@@ -114,20 +177,31 @@ def _attributes(path: str) -> dict[str, bytes]:
 
 
 def _copy_metadata(source: int, target: int, name: str, info: os.stat_result) -> None:
+    set_metadata(
+        f"/proc/self/fd/{target}/{name}",
+        owner=(info.st_uid, info.st_gid),
+        mode=info.st_mode,
+        mtime_ns=info.st_mtime_ns,
+        wanted=attributes(f"/proc/self/fd/{source}/{name}"),
+    )
+
+
+def set_metadata(
+    path: str, *, owner: tuple[int, int], mode: int, mtime_ns: int, wanted: dict[str, bytes]
+) -> None:
     """Change only what differs, since restic reads a file again if its ctime is new."""
-    origin, path = f"/proc/self/fd/{source}/{name}", f"/proc/self/fd/{target}/{name}"
     old = os.lstat(path)
-    if (old.st_uid, old.st_gid) != (info.st_uid, info.st_gid):
-        os.lchown(path, info.st_uid, info.st_gid)
-    wanted, present = _attributes(origin), _attributes(path)
+    if (old.st_uid, old.st_gid) != owner:
+        os.lchown(path, *owner)
+    present = attributes(path)
     for key in present.keys() - wanted.keys() - {"security.selinux"}:
         os.removexattr(path, key, follow_symlinks=False)
     for key, value in wanted.items() - present.items():
         os.setxattr(path, key, value, follow_symlinks=False)
-    if not stat.S_ISLNK(info.st_mode) and os.lstat(path).st_mode != info.st_mode:
-        os.chmod(path, stat.S_IMODE(info.st_mode))
-    if old.st_mtime_ns != info.st_mtime_ns:
-        os.utime(path, ns=(info.st_mtime_ns, info.st_mtime_ns), follow_symlinks=False)
+    if not stat.S_ISLNK(old.st_mode) and os.lstat(path).st_mode != mode:
+        os.chmod(path, stat.S_IMODE(mode))
+    if old.st_mtime_ns != mtime_ns:
+        os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
 
 
 def _remove(parent: int, name: str) -> None:
@@ -168,8 +242,8 @@ class Mirror:
     def run(self) -> None:
         """Make the pass. The final one settles no file, because that waits for the disk."""
         with (
-            _opened(str(self._source), _DIRECTORY) as source,
-            _opened(str(self._target), _DIRECTORY) as target,
+            opened(str(self._source), DIRECTORY) as source,
+            opened(str(self._target), DIRECTORY) as target,
         ):
             self._may_settle = not self._final and _tracks_mapped_writes(source)
             self._directory(source, target, "")
@@ -188,7 +262,7 @@ class Mirror:
             try:
                 self._entry(source, target, name, prefix + name, exists=name in present)
             except OSError as error:
-                if self._final or error.errno not in _RACES:
+                if self._final or error.errno not in RACES:
                     raise
         _copy_metadata(source, target, ".", os.fstat(source))
 
@@ -200,7 +274,8 @@ class Mirror:
         if unchanged and info.st_nlink == 1:
             self._settled[path] = self._known[path]
             return
-        if stat.S_ISREG(info.st_mode) and info.st_nlink > 1 and info.st_ino in self._first_names:
+        linked = info.st_nlink > 1 and not stat.S_ISDIR(info.st_mode)
+        if linked and info.st_ino in self._first_names:
             self._link(target, name, self._target / self._first_names[info.st_ino], exists=exists)
             return
         if exists and not self._can_reuse(source, target, name, info):
@@ -209,31 +284,33 @@ class Mirror:
         if stat.S_ISDIR(info.st_mode):
             if not exists:
                 os.mkdir(name, 0o700, dir_fd=target)
-            with _opened(name, _DIRECTORY, source) as inner, _opened(name, _DIRECTORY, target) as copy:
+            with opened(name, DIRECTORY, source) as inner, opened(name, DIRECTORY, target) as copy:
                 self._directory(inner, copy, f"{path}/")
         elif stat.S_ISREG(info.st_mode):
             if unchanged:
                 self._settled[path] = self._known[path]
             else:
                 self._file(source, target, name, path)
-            if info.st_nlink > 1:
-                self._first_names[info.st_ino] = path
-                self._taken.add(os.lstat(name, dir_fd=target).st_ino)
         else:
             if not exists and stat.S_ISLNK(info.st_mode):
                 os.symlink(os.readlink(name, dir_fd=source), name, dir_fd=target)
             elif not exists:
                 os.mknod(name, info.st_mode, info.st_rdev, dir_fd=target)
             _copy_metadata(source, target, name, info)
+        if linked:
+            self._first_names[info.st_ino] = path
+            self._taken.add(os.lstat(name, dir_fd=target).st_ino)
 
     def _can_reuse(self, source: int, target: int, name: str, info: os.stat_result) -> bool:
         """Return whether the target's entry can be updated in place, and if so, reserve its inode."""
         old = os.lstat(name, dir_fd=target)
         if (stat.S_IFMT(old.st_mode), old.st_rdev) != (stat.S_IFMT(info.st_mode), info.st_rdev):
             return False
-        if stat.S_ISLNK(info.st_mode):
-            return os.readlink(name, dir_fd=source) == os.readlink(name, dir_fd=target)
-        if stat.S_ISREG(info.st_mode) and old.st_nlink > 1:
+        if stat.S_ISLNK(info.st_mode) and os.readlink(name, dir_fd=source) != os.readlink(
+            name, dir_fd=target
+        ):
+            return False
+        if not stat.S_ISDIR(info.st_mode) and old.st_nlink > 1:
             if old.st_ino in self._taken:
                 return False
             self._taken.add(old.st_ino)
@@ -249,8 +326,8 @@ class Mirror:
 
     def _file(self, source: int, target: int, name: str, path: str) -> None:
         with (
-            _regular_file(source, name) as origin,
-            _opened(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, target) as copy,
+            regular_file(source, name) as origin,
+            opened(name, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, target) as copy,
         ):
             info = os.fstat(origin)
             settled = self._may_settle and _is_settled(origin, info, SETTLE_TIME)
@@ -260,7 +337,7 @@ class Mirror:
             self._settled[path] = _signature(info)
 
     def _content(self, origin: int, copy: int, info: os.stat_result) -> None:
-        """Write the blocks that differ. Holes stay holes."""
+        """Write the blocks that differ. The copy has a hole wherever the file has one."""
         size, old_size, offset = info.st_size, os.fstat(copy).st_size, 0
         if old_size != size:
             os.ftruncate(copy, size)
@@ -268,13 +345,15 @@ class Mirror:
         while True:
             if sparse:
                 offset = min(_next_data(origin, offset, size), _next_data(copy, offset, size))
+                offset -= offset % PAGE_BYTES if offset < size else 0
             if offset >= size or not (block := os.pread(origin, min(BLOCK_BYTES, size - offset), offset)):
                 return
             if block != (os.pread(copy, len(block), offset) if offset < old_size else bytes(len(block))):
                 if offset >= old_size:
                     self._grow(len(block))
-                if os.pwrite(copy, block, offset) < len(block):
-                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                (write_sparse if sparse else _write)(copy, block, offset)
+            elif sparse and _has_filled_hole(origin, copy, offset, offset + len(block)):
+                write_sparse(copy, block, offset)
             offset += len(block)
             self._report(size - offset)
 
@@ -303,16 +382,16 @@ def fingerprint(source: Path, quiet: float) -> str:
             if quiet and info.st_ctime > time.time() - quiet:
                 return False
             if quiet and stat.S_ISREG(info.st_mode):
-                with _regular_file(directory, name) as descriptor:
+                with regular_file(directory, name) as descriptor:
                     if not _is_settled(descriptor, info, quiet):
                         return False
             elif name != "." and stat.S_ISDIR(info.st_mode):
-                with _opened(name, _DIRECTORY, directory) as inner:
+                with opened(name, DIRECTORY, directory) as inner:
                     if not visit(inner):
                         return False
         return True
 
-    with _opened(str(source), _DIRECTORY) as root:
+    with opened(str(source), DIRECTORY) as root:
         return digest.hexdigest() if (not quiet or _tracks_mapped_writes(root)) and visit(root) else ""
 
 
@@ -338,7 +417,7 @@ def main(action: str, *arguments: str) -> None:
     try:
         _run(action, arguments)
     except OSError as error:
-        sys.exit(CHANGED if error.errno in _RACES else error.strerror)
+        sys.exit(CHANGED if error.errno in RACES else error.strerror)
     except RecursionError:
         sys.exit("its directories are nested too deeply")
 

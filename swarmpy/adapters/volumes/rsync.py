@@ -28,11 +28,14 @@ pass therefore goes without --sparse, and repairs that like any other difference
 _SERVER = ("rsync", "--server", "--sender", "-e.iLsfxCIvu")
 """-e lists the protocol extensions of the client, here those of the oldest suitable version."""
 _CLIENT = (
-    "sh", "-c", 'exec rsync "$@" 3<&0 4>&1 </dev/null >&2', "sh",
+    "sh", "-c", 'umask 0; exec rsync "$@" 3<&0 4>&1 </dev/null >&2', "sh",
     "--rsh=sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3 4>&- 5<&-'",
     "--blocking-io", "--delete", "--info=progress2", "--no-human-readable",
 )  # fmt: skip
-"""A client talks only to a remote shell. This one connects it to the standard input and output instead."""
+"""A client talks only to a remote shell. This one connects it to the standard input and output instead.
+
+Without /proc, rsync cannot change the mode of a FIFO, socket or device, so it must create them with no umask.
+"""
 _PROGRESS = re.compile(rb"\r *(\d+) +\d+%[^\r\n]*?\d+:\d\d:\d\d *(?:\(xfr[^)]*\))?")
 _PARTIAL, _VANISHED = 23, 24
 """Exit statuses for files that could not be copied, as happens to those that change meanwhile."""
