@@ -94,7 +94,9 @@ def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
     service, new = state.services[task.service_id], slot.newest
     if drainer.is_held_by_volume(state, service, task):
         return "no other node can take its volume, and nothing else serves its routes"
-    if moves.is_bounded(service) or not moves.is_unfinished_move(new):
+    if moves.is_bounded(service) or not (
+        moves.is_unfinished_move(new) or drainer.has_run_out_of_attempts(slot)
+    ):
         return ""
     failed = new if is_failure(new) else state.tasks.get(new.replaces)
     has_lasted = now > int(new.labels[moves.STARTED_LABEL]) + MAX_FAILING_TIME

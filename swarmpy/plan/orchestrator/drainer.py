@@ -26,15 +26,16 @@ from swarmpy.plan.orchestrator.restart import replacement_reason
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, new_task, retire
+from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
 from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 RETRY_INTERVAL = 30 * SECOND
-"""How long (ns) a task stays before its move begins again, once the restart policy has ended the attempts."""
+"""How long (ns) a task stays before its move begins again, once its attempts have ended."""
 
 
 def finish_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
@@ -43,6 +44,7 @@ def finish_moves(now: int, state: ClusterState, service: Service, slot_index: Sl
         return EMPTY_PLAN
     waits = _Waits(now, state, service, slot_index)
     changes: list[Change] = []
+    standby_ends: list[int] = []
     for slot_key in sorted(slot_index.changing):
         *older, newest = slot_index.slots[slot_key].live
         displaced = [task for task in older if moves.is_displaced(state, task)]
@@ -50,7 +52,11 @@ def finish_moves(now: int, state: ClusterState, service: Service, slot_index: Sl
             continue
         is_preparing = newest.id in waits.preparing
         if newest.status.state == TaskState.RUNNING:
-            changes += [Put(retire(task, now), f"moved: replaced by task {newest.name}") for task in older]
+            for task in older:
+                if (until := _standby_until(service, task, newest)) > now:
+                    standby_ends.append(until)
+                else:
+                    changes.append(Put(retire(task, now), f"moved: replaced by task {newest.name}"))
         elif not displaced:
             is_wanted = moves.is_rebalancing(service, newest) or _is_update(state, service, older[-1], newest)
             if is_preparing or not is_wanted:
@@ -60,7 +66,11 @@ def finish_moves(now: int, state: ClusterState, service: Service, slot_index: Sl
             if is_preparing:  # its wait for the old task to stop begins now
                 changes.append(Put(replace(newest, not_before=max(newest.not_before, now)), reason))
             changes += [Put(retire(task, now), reason) for task in displaced]
-    return Plan(tuple(changes))
+    return Plan(tuple(changes), earliest(standby_ends))
+
+
+def _standby_until(service: Service, old: Task, replacement: Task) -> int:
+    return 0 if moves.is_bounded(service) else standby_until(service, service.view.update, old, replacement)
 
 
 def start_moves(now: int, state: ClusterState, service: Service, slot_index: SlotIndex, limit: int) -> Plan:
@@ -101,9 +111,11 @@ def is_held_by_volume(state: ClusterState, service: Service, task: Task) -> bool
 
 
 def has_run_out_of_attempts(slot: Slot) -> bool:
-    """Return whether the restart policy has ended the attempts of the slot's move."""
+    """Return whether the attempts of the slot's move have ended: by the restart policy, or because the
+    replacement died while the old task was on standby.
+    """
     last = slot.newest
-    return last.desired > TaskState.RUNNING and moves.is_unfinished_move(last) and exited_on_its_own(last)
+    return last.desired > TaskState.RUNNING and moves.is_move(last) and exited_on_its_own(last)
 
 
 def _outlasts(service: Service, replacement: Task) -> bool:

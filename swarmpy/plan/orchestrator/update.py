@@ -91,7 +91,8 @@ def _finish_slots(
     for slot_key in sorted(index.replaced):
         old, successor = index.replaced[slot_key]
         ends = {task.id: standby_until(service, config, task, successor) for task in old}
-        if has_failed and max(ends.values()) > now:
+        is_new = all(task.spec_version != successor.spec_version for task in old)  # and not merely moved
+        if has_failed and is_new and max(ends.values()) > now:
             changes.append(Put(retire(successor, now), "its update has failed, and the old task still runs"))
             continue
         standby_ends += (end for end in ends.values() if end > now)

@@ -9,6 +9,7 @@ from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
 from swarmpy.model.specs.defaults import service_with_defaults
+from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.features import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.update_failures import fail_update
@@ -236,3 +237,37 @@ def test_scaling_down_during_an_update_keeps_the_last_good_task(started):
     site.replicas = 1
     site.release("app:2")
     assert site.images() == ["app:1"]
+
+
+def drain(site):
+    [old] = site.running("web")
+    site.set_node(old.node_id.removeprefix("node-"), availability="drain")
+    return old
+
+
+@pytest.mark.parametrize("paused", [False, True])
+def test_a_drained_task_stays_on_standby_too(paused):
+    site = Site(FailureAction="pause")
+    if paused:
+        site.release("app:2")
+        site.crash(site.newest())
+    old = drain(site)
+    site.start(new := site.newest())
+    site.advance(4)
+    assert {task.id for task in site.running("web")} == {old.id, new.id}
+    site.advance(1)
+    assert [task.id for task in site.running("web")] == [new.id]
+
+
+def test_a_replacement_that_dies_after_its_start_leaves_the_drained_task_serving():
+    site = Site()
+    old = drain(site)
+    site.start(site.newest())
+    site.advance(2)
+    site.crash(site.newest())
+    site.advance(20)
+    assert [task.id for task in site.live("web")] == [old.id]
+    [departure] = departures(site.state, site.state.nodes[old.node_id], site.now)
+    assert "its replacement failed" in departure.error
+    site.advance(15)
+    assert len(site.live("web")) == 2
