@@ -17,6 +17,7 @@ import msgspec
 from swarmpy.agent import access_log
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.poll_interval import drift_throttle
+from swarmpy.agent.task_traffic import TaskHistory
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.streams import traffic
@@ -53,6 +54,7 @@ class RouteProxy:
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
+        self._history = TaskHistory()
         self._seq = self._session_number = 0
         self._wake, self._interval = asyncio.Event(), CHECK_INTERVAL
         self._throttle = drift_throttle(5.0)
@@ -100,6 +102,8 @@ class RouteProxy:
                 await self._reconcile(self.proxy)
             if is_check:  # a pass with changes takes longer, and is followed by draining
                 self._throttle.record_run(started, clock())
+            if self.proxy is not None and self._history.is_due(clock()):
+                self._history.checkpoint(clock(), await self._count_tasks(self.proxy))
             delay, is_check = max(self._interval, self._throttle.delay(clock())), True
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay if self.proxy else None):
@@ -156,6 +160,12 @@ class RouteProxy:
             raise Unavailable(str(error)) from None
         return dict(self._counted)
 
+    async def _count_tasks(self, proxy: Proxy) -> Mapping[str, traffic.TaskTraffic] | None:
+        with suppress(TimeoutError, ProxyError):
+            async with asyncio.timeout(COUNT_TIMEOUT):
+                return await proxy.task_counters()
+        return None
+
     async def totals(self) -> Mapping[str, traffic.Versions]:
         """Return the requests by service name, or the last reading if the proxy does not answer."""
         with suppress(Unavailable):
@@ -169,8 +179,14 @@ class RouteProxy:
             ACCESS_LOG: lambda channel, body: access_log.serve(self.proxy, channel, body),
         }
 
-    async def _serve_totals(self, channel: Channel, _body: Body) -> None:
-        await channel.send(msgspec.to_builtins(traffic.Totals(await self._count())))
+    async def _serve_totals(self, channel: Channel, body: Body) -> None:
+        wanted = msgspec.convert(body, traffic.Query).tasks
+        services = await self._count()
+        counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
+        if counted is None:
+            raise Unavailable("its proxy did not report on its tasks")
+        tasks = {key: self._history.complete(key, counted[key]) for key in wanted if key in counted}
+        await channel.send(msgspec.to_builtins(traffic.Totals(services, tasks)))
 
     async def wipe(self) -> None:
         """Stop the proxy and delete its certificates. The tables must have been cleared."""

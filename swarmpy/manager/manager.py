@@ -324,6 +324,7 @@ class Manager:
                 releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
                 group.create_task(releases.run(), name="releases")
                 group.create_task(self._drive_canaries(), name="canaries")
+                group.create_task(self._judge_updates(), name="update-judge")
                 group.create_task(self._reachability.run(), name="reachability")
                 if self._blobs is not None:
                     keeper = DiskKeeper(*volumes, self._blobs, self._writer.now)
@@ -343,6 +344,13 @@ class Manager:
             from swarmpy.manager.canary import drive
 
             await drive(self._store, self._streams.open, self._writer.submit, self._writer.now)
+
+    async def _judge_updates(self) -> None:
+        while not (state := self._store.state).indexes["service", "judged"].get(""):
+            await self._store.wait_changed(state.version, timeout=IDLE_TIMEOUT)
+        from swarmpy.manager.update_judge import judge_updates
+
+        await judge_updates(self._store, self._streams.open, self._writer.submit, self._writer.now)
 
     # ------------------------------------------------------------ small handlers
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Collection
 
 import msgspec
+from msgspec.structs import replace
 
 from swarmpy.manager.usage import OpenStream
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.traffic import READ, Totals, Traffic, Versions
+from swarmpy.model.streams.traffic import READ, Query, TaskTraffic, Totals, Traffic, Versions
 from swarmpy.plan.features import ROUTES, node_level
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.fan_out import ask_each
@@ -30,15 +32,19 @@ class TrafficSampler:
         self._open_stream = open_stream
         self._previous: dict[str, Totals] = {}
         self._previous_at: float | None = None
+        self._node_tasks: dict[str, dict[str, TaskTraffic]] = {}
+        self.tasks: dict[str, TaskTraffic] = {}
+        """The totals of the tasks that the last call named, with each node's last answer."""
 
-    async def sample(self, state: ClusterState) -> Traffic:
+    async def sample(self, state: ClusterState, tasks: Collection[str] = ()) -> Traffic:
         """Return what the nodes have served since the previous call. The first call returns no requests."""
+        query = msgspec.to_builtins(Query(tuple(sorted(tasks))))
         now = asyncio.get_running_loop().time()
         routed = {service.name for service in state.services.rows.values() if service.view.routes}
         readings: dict[str, Totals] = {}
 
         async def read(node: Node) -> str:
-            async with asyncio.timeout(NODE_TIMEOUT), self._open_stream(node, READ, {}) as stream:
+            async with asyncio.timeout(NODE_TIMEOUT), self._open_stream(node, READ, query) as stream:
                 readings[node.id] = msgspec.convert(await stream.recv(), Totals)
             return ""
 
@@ -51,7 +57,15 @@ class TrafficSampler:
                     services[name] = services.get(name, Versions()) + totals.since(earlier)
         seconds = 0.0 if self._previous_at is None else now - self._previous_at
         self._previous, self._previous_at = readings, now
+        self._add_up_tasks(readings, tasks)
         return Traffic(services, missing, seconds)
+
+    def _add_up_tasks(self, readings: dict[str, Totals], tasks: Collection[str]) -> None:
+        self._node_tasks |= {node_id: totals.tasks for node_id, totals in readings.items()}
+        self.tasks = dict.fromkeys(tasks, TaskTraffic())
+        for node_id, counted in self._node_tasks.items():
+            for key in counted.keys() & self.tasks.keys():
+                self.tasks[key] += counted[key] if node_id in readings else replace(counted[key], waiting=0)
 
 
 def _has_proxy(node: Node) -> bool:

@@ -31,6 +31,7 @@ from swarmpy.model.objects import (
     SnapshotSettings,
     Task,
     TaskStatus,
+    TrafficCheck,
     User,
     UserRole,
     VersionFigures,
@@ -157,6 +158,17 @@ class DecideCanary(Command, frozen=True, kw_only=True, tag="decide-canary"):
     reason: str = ""
     stable: VersionFigures = VersionFigures()
     candidate: VersionFigures = VersionFigures()
+
+
+class JudgeUpdate(Command, frozen=True, kw_only=True, tag="judge-update"):
+    """The leader's verdict on an update's requests. It applies only to the update that `check` names.
+
+    With `failed`, the update has failed for `check.reason`.
+    """
+
+    service: str
+    check: TrafficCheck
+    failed: bool = False
 
 
 class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-service"):
@@ -635,6 +647,7 @@ ServiceCommand = (
     | RemoveService
     | ControlUpdate
     | DecideCanary
+    | JudgeUpdate
 )
 
 
@@ -746,6 +759,7 @@ AnyCommand = (
     | RestartService
     | ControlUpdate
     | DecideCanary
+    | JudgeUpdate
     | RunJob
     | RebalanceServices
     | RemoveService

@@ -118,6 +118,7 @@ SERVICE: Kind[Service] = Kind(
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
         "canary": lambda item: ("" if item.canary.active else item.canary.state,) if item.canary else (),
+        "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
     },
     references=_service_references,

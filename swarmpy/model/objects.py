@@ -589,6 +589,26 @@ class Canary(StrictStruct, frozen=True, kw_only=True):
         return self.active and task.is_canary and task.spec_version == self.spec_version
 
 
+class TrafficCheck(StrictStruct, frozen=True, kw_only=True):
+    """The comparison of an update's requests with the previous version's; see plan/traffic/updates.py."""
+
+    spec_version: int
+    started_at: int
+    """That of the update."""
+    state: Literal["judging", "passed", "worsened"] = "judging"
+    """The update does not complete while it is `judging`. One that has `worsened` could no longer fail."""
+    since: int = 0
+    """When this was recorded (cluster time, ns)."""
+    requests: int = 0
+    failures: int = 0
+    waiting: int = 0
+    """The previous version's figures."""
+    reason: str = ""
+    """Why the update is suspected, or how it has worsened."""
+    release: int = 0
+    """The number of the stack's release that made the update."""
+
+
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
     """A port as allocated to a service. Unlike a port in a spec, it rejects unknown fields."""
 
@@ -637,6 +657,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     canary: Canary | None = None
     shared_volumes: tuple[SharedVolume, ...] = ()
     """Sorted by name; see plan/volumes/inference.py."""
+    traffic_check: TrafficCheck | None = None
 
     @property
     def view(self) -> ServiceSpec:
@@ -662,6 +683,14 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     def active_canary(self) -> Canary | None:
         """The canary, unless it has ended."""
         return self.canary if self.canary is not None and self.canary.active else None
+
+    @property
+    def awaits_verdict(self) -> bool:
+        """Whether its update in progress may not complete until its requests have been judged."""
+        check, update = self.traffic_check, self.update
+        if check is None or update is None or (check.state, update.state) != ("judging", "updating"):
+            return False
+        return (check.spec_version, check.started_at) == (self.spec_version, update.started_at)
 
     @property
     def awaits_start(self) -> bool:

@@ -72,6 +72,7 @@ ROUTINE_COMMANDS = (
     c.ExpireImages,
     c.AutoscaleService,
     c.DecideCanary,
+    c.JudgeUpdate,
     c.RecordCertificate,
     c.DeliveryCommand,
     c.StartSnapshot,

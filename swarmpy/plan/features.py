@@ -81,6 +81,7 @@ ACME_ACCOUNTS = Feature("--acme-agree and external account bindings", 3)
 SHARED_VOLUMES = Feature("shared volumes", 3)
 IMAGE_COPIES = Feature("copies of images between nodes", 3)
 PREPARED_MOVES = Feature("moves that prepare the replacement first", 3)
+TRAFFIC_CHECKS = Feature("updates that are judged by their requests", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
@@ -138,6 +139,7 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
 _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.AutoscaleService: AUTOSCALE,
     commands.ControlUpdate: CANARIES,
+    commands.JudgeUpdate: TRAFFIC_CHECKS,
     commands.ExpireImages: DISKS,
     commands.RunJob: JOBS,
     commands.RestoreVolumes: VOLUME_RESTORES,

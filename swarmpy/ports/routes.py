@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from swarmpy.model.routes import ProxyConfig
     from swarmpy.model.streams.access_log import AccessEntry
-    from swarmpy.model.streams.traffic import Versions
+    from swarmpy.model.streams.traffic import TaskTraffic, Versions
 
 
 class ProxyError(Exception):
@@ -44,6 +44,12 @@ class Proxy(Protocol):
 
     async def counters(self) -> Mapping[str, Versions]:
         """Return the totals by service name. They only grow, until the service has no route or `stop`."""
+
+    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+        """Return `total` and `waiting` by task ID. A total only grows, and only while its task is a server.
+
+        It is kept for a while after that. Responses that the proxy makes without a task count for none.
+        """
 
     def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """Yield the latest requests in the order in which they finished and, with `follow`, later ones."""

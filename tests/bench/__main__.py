@@ -54,6 +54,7 @@ BENCHES = (
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("releases", 1, "memory for the release history of 100 stacks", trial=("--stacks", "2")),
     Bench("doctor", 1, "doctor --cluster with 50 nodes and 2,000 tasks", trial=("--nodes", "5", "--tasks", "100", *ONCE)),
+    Bench("update_judge", 2, "false and missed failures of updates, on simulated traffic", trial=("--updates", "3")),
     Bench("canary_judge", 3, "false and missed aborts of canaries, on simulated traffic", trial=("--steps", "3")),
     Bench("dashboard", 2, "the dashboard with 1,000 services and 10,000 tasks", trial=("--services", "20", *ONCE)),
     Bench("volumes", 3, "moving a 1 GB volume, compared with tar and nc", trial=("--megabytes", "20", *ONCE)),

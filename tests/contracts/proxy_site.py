@@ -97,6 +97,8 @@ class Site:
             await stream.write(b"data: first\n\n")
             await self.release.wait()
             return stream
+        if request.path == "/error":
+            return web.Response(status=500)
         if request.path == "/slow":
             self.entered.set()
             await self.release.wait()
@@ -107,11 +109,14 @@ class Site:
             {**seen, "task": task, "path": request.raw_path, "size": len(await request.read())}
         )
 
-    async def curl(self, url: str, *options: str, to: str = "127.0.0.1") -> Reply:
-        process = await asyncio.create_subprocess_exec(
+    async def start_curl(self, url: str, *options: str, to: str = "127.0.0.1") -> asyncio.subprocess.Process:
+        return await asyncio.create_subprocess_exec(
             "nsenter", f"--net={self.namespace}", "curl", "-sik", "--noproxy", "*", "--path-as-is", "-m", "60",
             "--connect-to", f"::{to}:", *options, url, stdout=asyncio.subprocess.PIPE,
         )  # fmt: skip
+
+    async def curl(self, url: str, *options: str, to: str = "127.0.0.1") -> Reply:
+        process = await self.start_curl(url, *options, to=to)
         head, _, body = (await process.communicate())[0].decode().partition("\r\n\r\n")
         seen = json.loads(body) if body.startswith("{") else {}
         return Reply(int(head.split()[1]) if head else 0, head, body, seen)

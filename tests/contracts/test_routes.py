@@ -157,6 +157,26 @@ async def test_counters_and_the_access_log_survive_a_reload(site):
         assert (await anext(entries)).path == "/four"
 
 
+async def outcomes(site, task: str) -> tuple[int, int, int]:
+    total = (await site.proxy.task_counters())[task].total
+    return total.requests, total.errors, total.unanswered
+
+
+@both
+async def test_a_task_is_counted_while_it_is_a_server_and_the_proxys_own_errors_are_nobodys(site):
+    await site.apply({A: "t1 t2"})
+    await site.answers(4)
+    await site.apply({A: "t1 t2", "b.test": ""})
+    await site.answers(2)
+    assert [await outcomes(site, task) for task in ("t1", "t2")] == [(3, 0, 0)] * 2
+    await site.apply({A: "", "b.test": ""})
+    assert await site.answers(1) == [503]
+    assert [await outcomes(site, task) for task in ("t1", "t2")] == [(3, 0, 0)] * 2
+    await site.apply({A: "t1", "b.test": ""})
+    await site.answers(1)
+    assert await outcomes(site, "t1") == (4, 0, 0)
+
+
 @both
 async def test_stop_leaves_nothing(site):
     await site.proxy.stop()
@@ -321,6 +341,41 @@ async def test_counters_only_grow_across_reloads_and_restarts_of_the_daemon_or_t
     site.process.kill()
     site.proxy = HAProxy(site.directory)
     assert await served({A: "t1"}) == (5, 5)
+
+
+@root
+@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
+async def test_a_request_whose_client_gives_up_is_unanswered(site, protocol):
+    await site.apply({"a.test": "t1"}, Certificates({"a.test": self_signed("a.test")}))
+    assert (await site.curl("https://a.test/error", protocol)).status == 500
+    site.entered.clear()
+    client = await site.start_curl("https://a.test/slow", protocol)
+    await site.entered.wait()
+    assert await outcomes(site, "t1") == (1, 1, 0)
+    client.kill()
+    await client.communicate()
+    while await outcomes(site, "t1") != (2, 1, 1):
+        await asyncio.sleep(0.05)
+
+
+@root
+async def test_long_polls_streams_websockets_and_slow_uploads_are_not_unanswered(site):
+    async def body():
+        yield b"first"
+        await site.release.wait()
+
+    await site.apply({A: "t1"})
+    async with site.client() as client:
+        for _ in range(2):  # HAProxy counts these as aborted by the client, like requests that hang
+            (await client.get("/events")).close()
+        async with client.ws_connect("/ws"), client.get("/events"):
+            pending = asyncio.gather(client.get("/slow"), client.post("/", data=body()))
+            while (await site.proxy.task_counters())["t1"].waiting != 2:
+                await asyncio.sleep(0.1)
+            assert await outcomes(site, "t1") == (4, 0, 0)
+            site.release.set()
+            assert [reply.status for reply in await pending] == [200, 200]
+    assert await outcomes(site, "t1") == (6, 0, 0)
 
 
 @root

@@ -41,6 +41,7 @@ from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
 from swarmpy.adapters.routes import config as proxy_files
 from swarmpy.adapters.routes import runtime as proxy_runtime
+from swarmpy.adapters.routes import servers as proxy_servers
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
@@ -1346,5 +1347,11 @@ def proxy_replies(line: str) -> None:
     assert (
         proxy_runtime.parse_counters(stats, [f"0x1: key={line} http_req_cnt={line}"])["web:1"].requests == 2
     )
+    rows = proxy_servers.parse_stats(
+        ["# pxname,svname,stot,status", f"web:1,t.80,{''.join(line.splitlines())}"]
+    )
+    assert rows["web:1/t.80"].sent >= 0
+    pending, waiting = proxy_servers.parse_pending([line, f" be=a:1 srv=t.80  age={line}  rq[an=8h rp[an=0h"])
+    assert waiting <= pending
     entry = proxy_runtime.parse_access(line)
     assert entry is None or entry.duration_ms >= 0

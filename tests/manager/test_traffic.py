@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.manager.traffic import TrafficMeter, TrafficSampler
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import NodeDescription
-from swarmpy.model.streams.traffic import Totals, Versions
+from swarmpy.model.streams.traffic import Outcomes, TaskTraffic, Totals, Versions
 from swarmpy.sim.runtime.loop import SimLoop
 from tests.traffic import counts
 
@@ -63,6 +63,26 @@ async def test_a_sample_has_only_what_was_served_since_the_previous_one():
     assert await sample(a=53, b=900) == (1, []), "those requests may be from an earlier step"
     nodes.replies["a"] = {"services": {"web": {"canary": {"latency": [1]}}}}
     assert await sample(b=904) == (4, ["a"])
+
+
+async def test_the_totals_of_tasks_keep_the_last_answer_of_a_node_that_fails():
+    nodes = Nodes()
+    sampler = TrafficSampler(nodes.open)
+    counted = TaskTraffic(Outcomes(10, 1), waiting=1)
+    nodes.replies = dict.fromkeys("ab", msgspec.to_builtins(Totals(tasks={"t": counted, "other": counted})))
+    await sampler.sample(nodes.state, ["t"])
+    assert sampler.tasks == {"t": TaskTraffic(Outcomes(20, 2), waiting=2)}
+    nodes.replies["b"] = None
+    await sampler.sample(nodes.state, ["t"])
+    assert sampler.tasks == {"t": TaskTraffic(Outcomes(20, 2), waiting=1)}
+
+
+async def test_a_node_from_before_0_4_adds_nothing_to_the_totals_of_tasks():
+    nodes = Nodes()
+    sampler = TrafficSampler(nodes.open)
+    nodes.replies = {name: {"services": {}} for name in "ab"}
+    assert not (await sampler.sample(nodes.state, ["t"])).missing
+    assert sampler.tasks == {"t": TaskTraffic()}
 
 
 async def test_callers_of_the_meter_share_samples_of_the_last_half_minute():

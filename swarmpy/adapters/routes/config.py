@@ -142,6 +142,7 @@ def _preamble(directory: str, client_timeout: int) -> list[str]:
         " mode http",
         " balance roundrobin",
         " option idle-close-on-response",  # otherwise a reload closes connections that are about to be used
+        " option abortonclose",  # otherwise a request whose client has given up looks like a long poll
         " option redispatch 1",
         " retries 3",
         " retry-on conn-failure empty-response",

@@ -1,21 +1,25 @@
-"""Each service's request totals. A worker counts from 0, so its increases are added up in a file.
+"""The totals of each service and task. A worker counts from 0, so its increases are added up in a file.
 
 The totals therefore never fall while the directory exists, whether HAProxy or the daemon is restarted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
+from swarmpy.adapters.routes.servers import ServerReading
 from swarmpy.model.routes import CANARY_SUFFIX
-from swarmpy.model.streams.traffic import Counts, Versions
+from swarmpy.model.streams.traffic import Counts, Outcomes, Versions
 
 _WRAP = 1 << 32
 """The counters of a stick table have 32 bits."""
+KEPT_TASKS = 256
+"""The number of tasks whose totals are kept after they have left the proxy."""
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -23,6 +27,10 @@ class _Stored(msgspec.Struct, frozen=True):
     worker: int = 0
     backends: dict[str, Counts] = {}
     """The last reading of that worker."""
+    tasks: dict[str, Outcomes] = {}
+    """In the order in which they were last seen."""
+    servers: dict[str, Outcomes] = {}
+    """The last reading of each server, by its key."""
 
 
 class RequestTotals:
@@ -38,6 +46,11 @@ class RequestTotals:
         """The totals by service name."""
         return self._stored.services
 
+    @property
+    def tasks(self) -> Mapping[str, Outcomes]:
+        """The totals by task ID."""
+        return self._stored.tasks
+
     def record(self, worker: int, backends: dict[str, Counts]) -> None:
         """Add a worker's reading of all backends. Services that have none any more are forgotten."""
         stored = self._stored
@@ -50,8 +63,26 @@ class RequestTotals:
                 added = Counts.of(list(map(_increase, earlier.values, counts.values)))
                 is_canary = backend.endswith(CANARY_SUFFIX)
                 services[name] += Versions(canary=added) if is_canary else Versions(stable=added)
-        self._stored = _Stored(services, worker, backends)
-        if self._stored != stored:
+        self._store(replace(stored, services=services, worker=worker, backends=backends))
+
+    def record_servers(self, readings: Iterable[ServerReading]) -> None:
+        """Add a reading of all servers. What happens to a removed task's last requests is not its doing."""
+        tasks = dict(self._stored.tasks)
+        servers: dict[str, Outcomes] = {}
+        for reading in readings:
+            earlier = self._stored.servers.get(reading.key, Outcomes())
+            if reading.answered < earlier.requests - earlier.unanswered:  # it was deleted and added again
+                earlier = Outcomes()
+            unanswered = max(reading.unanswered, earlier.unanswered)
+            servers[reading.key] = Outcomes(reading.answered + unanswered, reading.errors, unanswered)
+            added = servers[reading.key].since(earlier) if reading.enabled else Outcomes()
+            tasks[reading.task_id] = tasks.pop(reading.task_id, Outcomes()) + added
+        kept = dict(list(tasks.items())[-len(servers) - KEPT_TASKS :])
+        self._store(replace(self._stored, tasks=kept, servers=servers))
+
+    def _store(self, stored: _Stored) -> None:
+        previous, self._stored = self._stored, stored
+        if stored != previous:
             with suppress(OSError):  # the totals in memory are still right
                 temporary = self._path.with_suffix(".new")
                 temporary.write_bytes(msgspec.msgpack.encode(self._stored))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -20,9 +20,10 @@ from swarmpy.adapters.routes import certificates, runtime
 from swarmpy.adapters.routes import config as files
 from swarmpy.adapters.routes.counters import RequestTotals
 from swarmpy.adapters.routes.process import MasterProcess
+from swarmpy.adapters.routes.servers import read_servers
 from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
 from swarmpy.model.streams.access_log import AccessEntry
-from swarmpy.model.streams.traffic import Versions
+from swarmpy.model.streams.traffic import TaskTraffic, Versions
 from swarmpy.ports.routes import ProxyError
 
 T = TypeVar("T")
@@ -121,6 +122,7 @@ class HAProxy:
         """The files are checked only after a failure, because that loads all certificates once more."""
         log = await runtime.ask(self._worker_socket, _SHOW_LOG)
         await self._count()
+        await self._count_tasks()
         failures = runtime.parse_failed_reloads(await runtime.ask(self._process.socket, "show proc"))
         await _in_thread(self._process.reload)
         await self._wait_loaded(generation, failures)
@@ -248,6 +250,23 @@ class HAProxy:
             if self._process.pid():
                 await self._count()
             return self._totals.services
+
+    async def _count_tasks(self) -> Counter[str]:
+        """Update the tasks' totals, and return their waiting requests."""
+        worker, _ = await self._identify()
+        readings = await read_servers(worker, lambda command: runtime.ask(self._worker_socket, command))
+        waiting = Counter[str]()
+        if (await self._identify())[0] == worker:
+            self._totals.record_servers(readings)
+            for reading in readings:
+                waiting[reading.task_id] += reading.waiting
+        return waiting
+
+    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+        """See `Proxy.task_counters`."""
+        async with self._lock:
+            waiting = await self._count_tasks() if self._process.pid() else Counter[str]()
+            return {key: TaskTraffic(total, waiting[key]) for key, total in self._totals.tasks.items()}
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""

@@ -72,6 +72,7 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
         "state": service.update.state,
         "message": service.update.message,
         **({"by_user": True} if service.update.by_user else {}),
+        **({"judging": check.reason} if service.awaits_verdict and (check := service.traffic_check) else {}),
         "error": _error(last) if last else "",
         "log_task": log_task(last),
     }

@@ -1,6 +1,6 @@
-"""Requests through routes, by service and version, and the stream kind that reads them from a node.
+"""Requests through routes, by service and by task, and the stream kind that reads them from a node.
 
-The agent answers with one `Totals`. Managers compute the differences between readings.
+The agent answers a `Query` with one `Totals`. Managers compute the differences between readings.
 """
 
 from __future__ import annotations
@@ -86,10 +86,65 @@ class Versions(msgspec.Struct, frozen=True):
         return Versions(self.stable.since(earlier.stable), self.canary.since(earlier.canary))
 
 
+class Outcomes(msgspec.Struct, frozen=True):
+    """The requests that were sent to tasks, apart from those that still wait for their response headers."""
+
+    requests: Count = 0
+    errors: Count = 0
+    """Answered with a 5xx status."""
+    unanswered: Count = 0
+    """Ended without a response: the client or the proxy gave up, or the connection failed."""
+
+    @property
+    def failures(self) -> int:
+        """The errors and the unanswered requests."""
+        return min(self.requests, self.errors + self.unanswered)
+
+    def __add__(self, other: Outcomes) -> Outcomes:
+        return Outcomes(
+            self.requests + other.requests, self.errors + other.errors, self.unanswered + other.unanswered
+        )
+
+    def since(self, earlier: Outcomes) -> Outcomes:
+        """Return the increase over an earlier reading, or nothing if the counters were reset in between."""
+        increase = (
+            self.requests - earlier.requests,
+            self.errors - earlier.errors,
+            self.unanswered - earlier.unanswered,
+        )
+        return Outcomes(*increase) if min(increase) >= 0 else Outcomes()
+
+
+class TaskTraffic(msgspec.Struct, frozen=True):
+    """The requests to a task, or to several."""
+
+    total: Outcomes = Outcomes()
+    waiting: Count = 0
+    """Requests that have now been waiting for their response headers for about a second or more."""
+    recent: Outcomes = Outcomes()
+    latest: Outcomes = Outcomes()
+    """Those of the last minutes, and of the last seconds, in which it had any; see agent/task_traffic.py."""
+
+    def __add__(self, other: TaskTraffic) -> TaskTraffic:
+        return TaskTraffic(
+            self.total + other.total,
+            self.waiting + other.waiting,
+            self.recent + other.recent,
+            self.latest + other.latest,
+        )
+
+
+class Query(msgspec.Struct, frozen=True):
+    """The IDs of the tasks to report on. Nodes before 0.4.0 report on none."""
+
+    tasks: tuple[str, ...] = ()
+
+
 class Totals(msgspec.Struct, frozen=True):
-    """One node's counters, by service name."""
+    """One node's counters, by service name and by task ID."""
 
     services: dict[str, Versions] = {}
+    tasks: dict[str, TaskTraffic] = {}
 
 
 class Traffic(msgspec.Struct, frozen=True):

@@ -127,6 +127,7 @@ RULES: dict[type[c.Command], Rule] = {
     c.RebalanceServices: admin_only,
     c.ControlUpdate: _own_updates,
     c.DecideCanary: admin_only,
+    c.JudgeUpdate: admin_only,
     c.CreateNetwork: _new_network,
     c.RemoveNetwork: _own_network,
     c.CreateFile: _new_file,

@@ -26,6 +26,7 @@ from swarmpy.plan.admission import (
     service,
     standalone,
     tasks,
+    traffic,
     users,
 )
 from swarmpy.plan.admission import volumes as volume
@@ -89,6 +90,8 @@ def _admit_service(now: int, state: ClusterState, command: c.ServiceCommand) -> 
             return restart(now, state, command)
         case c.ControlUpdate() | c.DecideCanary():
             return canary.admit(now, state, command)
+        case c.JudgeUpdate():
+            return traffic.admit(now, state, command)
         case c.RemoveService():
             return service.remove(now, state, command)
 

@@ -1,36 +1,29 @@
 """The test of whether a canary serves requests clearly worse than the stable version.
 
-Each comparison is between two proportions: 5xx responses, or responses slower than some bound. Each
-proportion gets a confidence sequence (Robbins's, with a uniform prior): an interval that holds the true value
-at all looks together, so looking again after every sample does not add to the false aborts. The canary fails
-when the best case for it is still clearly worse than the worst case for the stable version.
+Each comparison is between two proportions: 5xx responses, unanswered requests, or responses slower than some
+bound. The canary fails when the best case for it is still clearly worse than the worst case for the stable
+version (see `plan.traffic.proportions`).
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, Counts, Versions
+from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, Counts, TaskTraffic, Versions
+from swarmpy.plan.traffic.proportions import ASSUMED_ERRORS, MIN_REQUESTS, Proportion, tolerated_errors
 
 PASS, WAIT, FAIL = "pass", "wait", "fail"
 
-ALPHA = 0.001
-"""The probability that one interval ever misses its true value."""
-MIN_REQUESTS = 50
-"""Requests that the canary must serve before it can pass."""
-ERROR_ODDS, ERROR_MARGIN = 1.5, 0.005
-"""Clearly more errors: this many times the stable version's odds, and this share of the requests on top."""
 SLOWER_FACTOR, SLOWER_MS, SLOWER_MARGIN = 1.4, 25, 0.05
 """Clearly slower: by both this factor and this time, for this share of the requests."""
 WARM_UP, LATENCY_PERIOD = 15, 30
 """Seconds of a step for which latency is ignored, and for which it is then observed before it can abort. At a
 high request rate, a cold start or one pause would otherwise be overwhelming evidence.
 """
-ASSUMED_ERRORS = 0.05
-"""The least that is assumed of a stable version with too few requests to compare with, as at 100%."""
+MAX_WAIT = 330
+"""Seconds of a step for which waiting requests keep it from passing. By then a proxy has ended them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,29 +34,14 @@ class Verdict:
     reason: str
 
 
-class _Proportion(NamedTuple):
-    hits: int
-    total: int
+class Sent(NamedTuple):
+    """The requests to each version's tasks in a step. Nodes before 0.4.0 do not report them."""
 
-    @property
-    def observed(self) -> float:
-        return self.hits / self.total if self.total else 0.0
+    stable: TaskTraffic = TaskTraffic()
+    canary: TaskTraffic = TaskTraffic()
 
-    def limit(self, end: float) -> float:
-        """Return the end of the confidence interval that lies towards `end`, which is 0 or 1."""
-        count, rest = self.hits, self.total - self.hits
-        log_beta = math.lgamma(count + 1) + math.lgamma(rest + 1) - math.lgamma(self.total + 2)
-        inside, outside = self.observed, end
-        for _ in range(40 if inside != end else 0):
-            middle = (inside + outside) / 2
-            if not 0 < middle < 1:
-                break
-            likelihood = count * math.log(middle) + rest * math.log1p(-middle)
-            if likelihood - log_beta >= math.log(ALPHA):
-                inside = middle
-            else:
-                outside = middle
-        return outside
+
+NOTHING_SENT = Sent()
 
 
 class _Finding(NamedTuple):
@@ -80,12 +58,14 @@ def after_warm_up(sample: Versions, age: float) -> Versions:
     return Versions(Counts(sample.stable.responses), Counts(sample.canary.responses))
 
 
-def judge(window: Versions, age: float) -> Verdict:
+def judge(window: Versions, age: float, sent: Sent = NOTHING_SENT) -> Verdict:
     """Judge what both versions have served, with the same shares throughout, `age` seconds into a step."""
     stable, canary = window.stable, window.canary
-    findings = [*_errors(stable, canary), *_latency(stable, canary, age)]
+    findings = [*_errors(stable, canary), *_unanswered(sent), *_latency(stable, canary, age)]
     if certain := [finding for finding in findings if finding.certain]:
         return Verdict(FAIL, certain[0].text)
+    if waiting := _waiting(sent, age):
+        return Verdict(WAIT, waiting)
     if canary.requests < MIN_REQUESTS:
         return Verdict(WAIT, f"too few requests: the canary has served {canary.requests} of {MIN_REQUESTS}")
     if findings:
@@ -94,19 +74,29 @@ def judge(window: Versions, age: float) -> Verdict:
 
 
 def _errors(stable: Counts, canary: Counts) -> Iterator[_Finding]:
-    old, new = _Proportion(stable.errors, stable.requests), _Proportion(canary.errors, canary.requests)
+    old, new = Proportion(stable.errors, stable.requests), Proportion(canary.errors, canary.requests)
+    return _compare(old, new, f"the canary answered {new} with 5xx, the stable version {old}")
+
+
+def _unanswered(sent: Sent) -> Iterator[_Finding]:
+    old, new = (Proportion(one.total.unanswered, one.total.requests) for one in sent)
+    return _compare(old, new, f"the canary left {new} unanswered, the stable version {old}")
+
+
+def _compare(old: Proportion, new: Proportion, text: str) -> Iterator[_Finding]:
     observed, worst = old.observed, old.limit(1)
     if old.total < MIN_REQUESTS <= new.total and new.total > 10 * old.total:
         observed = worst = max(observed, ASSUMED_ERRORS)
-    if new.observed > _tolerated_errors(observed):
-        yield _Finding(
-            new.limit(0) > _tolerated_errors(worst),
-            f"the canary answered {_of(new)} with 5xx, the stable version {_of(old)}",
-        )
+    if new.observed > tolerated_errors(observed):
+        yield _Finding(new.limit(0) > tolerated_errors(worst), text)
 
 
-def _tolerated_errors(share: float) -> float:
-    return ERROR_ODDS * share / (1 + (ERROR_ODDS - 1) * share) + ERROR_MARGIN
+def _waiting(sent: Sent, age: float) -> str:
+    """Return why the canary may be hanging, or "". These requests may as well be long polls or uploads."""
+    old, new = (Proportion(one.waiting, one.total.requests + one.waiting) for one in sent)
+    if age < MAX_WAIT and old.total >= MIN_REQUESTS and new.is_likely_above(tolerated_errors(old.observed)):
+        return f"the canary has yet to answer {new}, the stable version {old}"
+    return ""
 
 
 def _latency(stable: Counts, canary: Counts, age: float) -> Iterator[_Finding]:
@@ -120,17 +110,13 @@ def _latency(stable: Counts, canary: Counts, age: float) -> Iterator[_Finding]:
             if new.observed > old.observed + SLOWER_MARGIN:
                 yield _Finding(
                     age >= WARM_UP + LATENCY_PERIOD and new.limit(0) > old.limit(1) + SLOWER_MARGIN,
-                    f"the canary took over {higher} ms for {_of(new)}, "
-                    f"the stable version over {bound} ms for {_of(old)}",
+                    f"the canary took over {higher} ms for {new}, "
+                    f"the stable version over {bound} ms for {old}",
                 )
 
 
-def _slower_than(counts: Counts, bound: int) -> _Proportion:
-    return _Proportion(sum(counts.latency[LATENCY_BOUNDS_MS.index(bound) + 1 :]), sum(counts.latency))
-
-
-def _of(proportion: _Proportion) -> str:
-    return f"{proportion.hits} of {proportion.total} requests ({proportion.observed:.1%})"
+def _slower_than(counts: Counts, bound: int) -> Proportion:
+    return Proportion(sum(counts.latency[LATENCY_BOUNDS_MS.index(bound) + 1 :]), sum(counts.latency))
 
 
 def _figures(counts: Counts) -> str:

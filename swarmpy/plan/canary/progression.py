@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 from swarmpy.model.commands import DecideCanary
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, VersionFigures
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.traffic import Counts, Versions
+from swarmpy.model.streams.traffic import Counts, TaskTraffic, Versions
 from swarmpy.plan.canary import judge, status
 from swarmpy.state.snapshot import ClusterState
 
@@ -17,11 +18,16 @@ MIN_REPORT_INTERVAL, MAX_REPORT_INTERVAL = 4 * SECOND, 60 * SECOND
 
 
 def decide(
-    now: int, state: ClusterState, service: Service, canary: Canary, window: Versions
+    now: int,
+    state: ClusterState,
+    service: Service,
+    canary: Canary,
+    window: Versions,
+    sent: judge.Sent = judge.NOTHING_SENT,
 ) -> DecideCanary | None:
-    """Return the command to submit, if any. `window` has the requests that this leader saw in the step."""
+    """Return the command to submit, if any. `window` and `sent` are what this leader saw of the step."""
     step, age = status.current_step(canary), now - canary.step_started_at
-    verdict = judge.judge(window, step_age(now, canary)) if service.view.routes else None
+    verdict = judge.judge(window, step_age(now, canary), sent) if service.view.routes else None
     figures = _figures(window.stable), _figures(window.canary)
     command = partial(
         DecideCanary, service=service.id, spec_version=canary.spec_version, step=canary.step,
@@ -45,6 +51,22 @@ def decide(
     return (
         command(action="report", reason=reason) if changed and now - service.updated_at >= interval else None
     )
+
+
+def sent_since(
+    state: ClusterState,
+    service: Service,
+    canary: Canary,
+    first: Mapping[str, TaskTraffic],
+    last: Mapping[str, TaskTraffic],
+) -> judge.Sent:
+    """Return the requests to each version between two readings of the tasks' totals."""
+    sides = [TaskTraffic(), TaskTraffic()]
+    for task in state.tasks_of(service.id):
+        if task.id in last and (canary.includes(task) or not task.is_canary):
+            added = last[task.id].total.since(first.get(task.id, TaskTraffic()).total)
+            sides[task.is_canary] += TaskTraffic(added, last[task.id].waiting)
+    return judge.Sent(*sides)
 
 
 def step_age(now: int, canary: Canary) -> float:

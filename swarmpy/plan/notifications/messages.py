@@ -24,6 +24,7 @@ _NOUNS = {
     "service": "service",
     "canary": "service",
     "update": "service",
+    "errors": "service",
     "job": "job",
     "restore": "volume",
     "user": "user",

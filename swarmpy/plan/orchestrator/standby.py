@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import UpdateConfig
+from swarmpy.model.specs import SECOND, UpdateConfig
+
+MAX_SUSPICION = 120 * SECOND
+"""How long it stays while the new version's requests are suspected of failing (see `plan.traffic`)."""
 
 
 def standby_until(service: Service, config: UpdateConfig, old: Task, successor: Task) -> int:
@@ -16,4 +19,11 @@ def standby_until(service: Service, config: UpdateConfig, old: Task, successor: 
     if not service.view.routes or config.failure_action == "continue":
         return 0
     is_fallback = old.status.state is TaskState.RUNNING and old.created_at < successor.created_at
-    return successor.state_since + config.monitor if is_fallback else 0
+    return max(successor.state_since + config.monitor, _suspected_until(service)) if is_fallback else 0
+
+
+def _suspected_until(service: Service) -> int:
+    check = service.traffic_check
+    if check is None or (check.spec_version, check.state) != (service.spec_version, "judging"):
+        return 0
+    return check.since + MAX_SUSPICION if check.reason else 0

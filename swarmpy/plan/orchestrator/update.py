@@ -156,12 +156,13 @@ def _update_status(now: int, service: Service, progress: UpdateProgress, monitor
         ]
     if status is None or not in_progress or monitor_until > now:
         return []
-    if progress.dirty or progress.in_flight or progress.failed:
+    if progress.dirty or progress.in_flight or progress.failed or service.awaits_verdict:
         return []
     final_state = ROLLBACK_COMPLETED if status.state == ROLLBACK_STARTED else COMPLETED
-    completed = msgspec.structs.replace(
-        status, state=final_state, completed_at=now, message=MESSAGE_COMPLETED[status.state]
-    )
+    # A rollback to standby tasks completes at once, before anybody has read why it began.
+    keeps_cause = service.view.routes and status.message.startswith(update_failures.MESSAGE_ROLLED_BACK)
+    message = status.message if keeps_cause else MESSAGE_COMPLETED[status.state]
+    completed = msgspec.structs.replace(status, state=final_state, completed_at=now, message=message)
     return [
         Put(msgspec.structs.replace(service, update=completed), f"update of service {service.name} completed")
     ]

@@ -12,6 +12,7 @@ from swarmpy.plan.problems import (
     restores,
     services,
     snapshots,
+    traffic,
     tunnels,
     users,
 )
@@ -29,6 +30,7 @@ PROBLEMS: tuple[Source, ...] = (
     services.canary_problems,
     services.rollback_problems,
     services.release_problems,
+    traffic.error_problems,
     certificates.route_problems,
     certificates.identity_problems,
     snapshots.snapshot_problems,

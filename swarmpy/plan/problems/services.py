@@ -248,10 +248,12 @@ def canary_problems(facts: Facts) -> Iterator[Problem]:
 
 
 def rollback_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the failed updates that are being rolled back. In a stack, the release fails instead."""
+    """Yield the failed updates that are rolled back. In a stack, the release fails instead."""
     for service in facts.state.services.rows.values():
         update = service.update
-        if update and update.message.startswith(MESSAGE_ROLLED_BACK) and not history.stack_of(service):
+        if update is None or (update.completed_at and facts.now - update.completed_at > EVENT_LIFETIME):
+            continue
+        if update.message.startswith(MESSAGE_ROLLED_BACK) and not history.stack_of(service):
             yield Problem(
                 kind="update",
                 subject=f"{service.id}/{update.started_at}",

@@ -9,7 +9,15 @@ from collections.abc import AsyncGenerator, Mapping
 
 from swarmpy.model.routes import Backend, Certificates, ProxyConfig
 from swarmpy.model.streams.access_log import AccessEntry
-from swarmpy.model.streams.traffic import BUCKETS, LATENCY_BOUNDS_MS, STATUS_CLASSES, Counts, Versions
+from swarmpy.model.streams.traffic import (
+    BUCKETS,
+    LATENCY_BOUNDS_MS,
+    STATUS_CLASSES,
+    Counts,
+    Outcomes,
+    TaskTraffic,
+    Versions,
+)
 from swarmpy.ports.routes import ProxyError
 
 
@@ -24,9 +32,12 @@ class SimProxy:
         """If set, `apply` fails with it."""
         self.statuses: dict[str, int] = {}
         """What tasks answer instead of 200, by task ID."""
+        self.hanging: set[str] = set()
+        """The IDs of the tasks that never answer."""
         self._in_progress: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
         self._totals: dict[str, Versions] = {}
+        self._task_totals: dict[str, Outcomes] = {}
         self._turns = Counter[tuple[str, str]]()
 
     def in_use(self) -> bool:
@@ -50,13 +61,29 @@ class SimProxy:
 
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
+        return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - self._servers()
+
+    def _servers(self) -> set[str]:
         pools = (pool for backend in self._backends() for pool in backend.pools.values())
-        servers = {server.task_id for pool in pools for server in pool}
-        return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - servers
+        return {server.task_id for pool in pools for server in pool}
 
     async def counters(self) -> Mapping[str, Versions]:
         """See `Proxy.counters`."""
         return {one.service: self._totals.get(one.service, Versions()) for one in self._backends()}
+
+    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+        """See `Proxy.task_counters`."""
+        before = int((asyncio.get_running_loop().time() - 1) * 1e9)
+        servers = self._servers()
+        waiting = Counter(one.task_id for one in self._in_progress if one.at <= before)
+        return {
+            key: TaskTraffic(self._task_totals.get(key, Outcomes()), waiting[key])
+            for key in sorted(servers | self._task_totals.keys())
+        }
+
+    def _count_task(self, task_id: str, outcome: Outcomes) -> None:
+        if task_id in self._servers():
+            self._task_totals[task_id] = self._task_totals.get(task_id, Outcomes()) + outcome
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`."""
@@ -71,6 +98,7 @@ class SimProxy:
     async def stop(self) -> None:
         """See `Proxy.stop`."""
         self.config, self.certificates, self._log, self._totals = None, Certificates(), [], {}
+        self._task_totals = {}
 
     def _backends(self) -> tuple[Backend, ...]:
         return self.config.backends if self.config else ()
@@ -110,9 +138,13 @@ class SimProxy:
         )
         self._in_progress.append(entry)
         try:
-            await asyncio.sleep(seconds)
+            await (asyncio.Event().wait() if task_id in self.hanging else asyncio.sleep(seconds))
+        except asyncio.CancelledError:  # the client gave up
+            self._count_task(task_id, Outcomes(1, unanswered=1))
+            raise
         finally:
             self._in_progress.remove(entry)
+        self._count_task(task_id, Outcomes(1, errors=int(status >= 500)))
         self._log.append(entry)
         if backend:
             counts = _counted(entry, seconds)

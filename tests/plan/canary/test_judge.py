@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from swarmpy.model.streams.traffic import Counts, Versions
-from swarmpy.plan.canary.judge import FAIL, PASS, WAIT, judge
+from swarmpy.model.streams.traffic import Counts, Outcomes, TaskTraffic, Versions
+from swarmpy.plan.canary.judge import FAIL, PASS, WAIT, Sent, judge
 from tests.traffic import Version, counts, windows
 
 CASES = {
@@ -44,6 +44,26 @@ def test_reasons_give_the_figures():
         judge(Versions(counts(90), counts(10)), 1).reason
         == "too few requests: the canary has served 10 of 50"
     )
+
+
+def sent(requests, unanswered=0, waiting=0):
+    return TaskTraffic(Outcomes(requests, unanswered=unanswered), waiting)
+
+
+SENT = {
+    "clients give up on one of two pages": (sent(900), sent(100, 50), 60, FAIL),
+    "they give up on both versions": (sent(900, 90), sent(100, 12), 60, PASS),
+    "patient clients are still waiting": (sent(900), sent(50, waiting=50), 60, WAIT),
+    "long polls on both versions": (sent(900, waiting=450), sent(100, waiting=55), 60, PASS),
+    "long polls only on the canary": (sent(900), sent(100, waiting=50), 400, PASS),
+    "long polls at 100%": (sent(0), sent(100, waiting=50), 60, PASS),
+}
+
+
+@pytest.mark.parametrize("case", SENT)
+def test_requests_without_a_response(case):
+    stable, canary, age, outcome = SENT[case]
+    assert judge(Versions(counts(900), counts(50)), age, Sent(stable, canary)).outcome == outcome
 
 
 def test_repeated_looks_abort_no_healthy_version_and_every_bad_one():

@@ -51,6 +51,9 @@ class OutcomeReporter:
         self.rolled_back = True
         update = read_status(client, service["ID"]).get("update") or {}
         text = f"Warning: the update of service {service['Spec']['Name']} did not take effect: it "
+        if because := update.get("message", "").partition("update rolled back because ")[2]:
+            self._report(escape_control(f"{text}was rolled back because {because}"))
+            return
         text += "was rolled back" + (
             f" after a task failed: {update['error']}" if update.get("error") else ""
         )

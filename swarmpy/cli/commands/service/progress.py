@@ -18,6 +18,7 @@ from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
 from swarmpy.cli.commands.service.rollout import (
     CanaryWatch,
     describe_counts,
+    describe_judging,
     describe_pause,
     wait_for_services,
 )
@@ -204,6 +205,8 @@ class ServiceProgress:
         was_converged = self.converged
         monitor = ((spec.get("UpdateConfig") or {}).get("Monitor") or DEFAULT_MONITOR) / 1e9
         if self.converged and self._converged_at is not None and self._now() - self._converged_at >= monitor:
+            if self._awaits_verdict(client, service):
+                return False
             self._writer.update_line("verify", f"Service {self.reference} converged")
             if self._rollback_message:
                 self._writer.update_line("rollback", self._rollback_message)
@@ -228,6 +231,16 @@ class ServiceProgress:
                     return True
         self._verify_stable(monitor)
         return updated and not (was_converged or self.converged)
+
+    def _awaits_verdict(self, client: Client, service: dict[str, Any]) -> bool:
+        """Return whether the update's requests may still fail it."""
+        if (service.get("UpdateStatus") or {}).get("State") != "updating":
+            return False
+        status = read_status(client, service["ID"])
+        if text := describe_judging(status):
+            self._writer.update_line("verify", text)
+        update = status.get("update") or {}
+        return "judging" in update or update.get("state", "completed") not in ("updating", "completed")
 
     def _show_failures(self, client: Client, status: dict[str, Any]) -> None:
         self.outcome.failures(client, status)

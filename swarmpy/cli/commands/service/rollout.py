@@ -47,6 +47,12 @@ def describe_pause(name: str) -> str:
     return f"paused until 'swarmpy service resume {name}'"
 
 
+def describe_judging(status: dict[str, Any]) -> str:
+    """Return why an update waits for more requests, or ""."""
+    reason = (status.get("update") or {}).get("judging")
+    return f"waiting for more requests to rule out chance: {reason}" if reason else ""
+
+
 class CanaryWatch:
     """Follows the canary of the update that a command waits for."""
 
@@ -158,6 +164,8 @@ class RolloutProgress:
             self._fail(status["pending"])
         elif status.get("starting"):
             self.text += f", waiting: {status['starting']}"
+        elif judging := describe_judging(status):
+            self.text += f", {judging}"
         elif status["pending"] or error:
             self.text += f", {status['pending'] or summary or 'last failure: ' + error}"
 

@@ -1,0 +1,103 @@
+"""What became of the requests to each of HAProxy's servers.
+
+HAProxy counts a server's requests when it sends them, and its responses when their headers arrive, so streams
+and WebSockets are answered at once. The difference is the requests that ended without a response, and those
+that still wait for one. Only the list of sessions tells them apart.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from swarmpy.model.streams.traffic import STATUS_CLASSES
+
+_SHOW_SERVERS = "show stat -1 4 -1"
+_SESSION = re.compile(
+    r" be=(\S+:\S+) srv=(\S+\.\d+) .* age=(\S+) .* rq\[\S*an=([0-9a-f]+)h.* rp\[\S*an=([0-9a-f]+)h"
+)
+_WAITS_FOR_HEADERS = 0x400000
+"""AN_RES_WAIT_HTTP, the same in HAProxy 2.6 to 3.4."""
+
+
+class ServerReading(NamedTuple):
+    """A server's counters since it was added to a worker. `key` names the worker, backend and server."""
+
+    key: str
+    task_id: str
+    enabled: bool
+    answered: int
+    errors: int
+    unanswered: int
+    """A lower bound, which can fall."""
+    waiting: int
+
+
+class ServerStats(NamedTuple):
+    """A row of `show stat`. `broken` and `aborted` include exchanges that had a response already."""
+
+    enabled: bool
+    sent: int
+    answered: int
+    errors: int
+    retried: int
+    broken: int
+    aborted: int
+    sessions: int
+
+
+async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) -> list[ServerReading]:
+    """Read the servers of the worker that `ask` sends commands to. Raises ProxyError."""
+    first = last = parse_stats(await ask(_SHOW_SERVERS))
+    pending, waiting = Counter[str](), Counter[str]()
+    if any(row.sessions and row.sent > row.answered for row in first.values()):
+        pending, waiting = parse_pending(await ask("show sess"))
+        last = parse_stats(await ask(_SHOW_SERVERS))  # a request may have been answered in between
+    readings = []
+    for name, row in last.items():
+        missing = first.get(name, row).sent - row.answered - row.retried - pending[name]
+        unanswered = max(row.broken, min(missing, row.broken + row.aborted))
+        task_id = name.rpartition("/")[2].rpartition(".")[0]
+        key = f"{worker}/{name}"
+        readings.append(
+            ServerReading(key, task_id, row.enabled, row.answered, row.errors, unanswered, waiting[name])
+        )
+    return readings
+
+
+def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
+    """Parse `show stat` into the tasks' servers, by BACKEND/SERVER."""
+    return {
+        name: ServerStats(
+            enabled=not (row.get("status") or "").startswith("MAINT"),
+            sent=_sum(row, "stot"),
+            answered=_sum(row, "hrsp_other", *(f"hrsp_{status}" for status in STATUS_CLASSES)),
+            errors=_sum(row, "hrsp_5xx"),
+            retried=_sum(row, "wretr", "wredis"),
+            broken=_sum(row, "econ", "eresp"),
+            aborted=_sum(row, "cli_abrt"),
+            sessions=_sum(row, "scur"),
+        )
+        for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE)
+        if re.fullmatch(r"\S+:\S+/\S+\.\d+", name := f"{row.get('# pxname')}/{row.get('svname')}")
+    }
+
+
+def _sum(row: dict[str, str], *columns: str) -> int:
+    values = (row.get(column) or "" for column in columns)
+    return sum(int(value) for value in values if re.fullmatch(r"[0-9]{1,18}", value))
+
+
+def parse_pending(lines: Sequence[str]) -> tuple[Counter[str], Counter[str]]:
+    """Parse `show sess` into each server's requests without response headers, and those aged 1 s or more."""
+    pending, waiting = Counter[str](), Counter[str]()
+    for match in filter(None, map(_SESSION.search, lines)):
+        backend, server, age, request, response = match.groups()
+        is_connecting = int(request, 16) and not int(response, 16)
+        if is_connecting or int(response, 16) & _WAITS_FOR_HEADERS:
+            pending[f"{backend}/{server}"] += 1
+            waiting[f"{backend}/{server}"] += age != "0s"
+    return pending, waiting

@@ -1,0 +1,1 @@
+"""Judging a version by the requests that the proxies send to its tasks."""

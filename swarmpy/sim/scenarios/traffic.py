@@ -1,0 +1,111 @@
+"""The traffic scenario: rolling updates under load, which only their requests show to be good or bad."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from swarmpy.model.commands import CreateService, UpdateService
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.ports import ControlPlane
+from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
+from swarmpy.state.snapshot import ClusterState
+
+SERVICE, HOST = "web", "shop.test"
+GOOD, ERRORS, HANGS = "app", "app-500", "app-hangs"
+"""All of them serve the first page, and so become ready. They differ on the second."""
+FAULTS = ("kill-leader",)
+CLIENT_TIMEOUT, LONG_POLL = 2.0, 25.0
+LONG_POLLERS = 5
+
+
+class TrafficScenario(LeaderFaultScenario):
+    """Rounds of one new version, whose leader dies. A good one must stay, and a bad one be rolled back."""
+
+    NAME, ROUNDS = "traffic", 4
+
+    def __init__(self, seed: int, **options: Any) -> None:
+        super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
+        self._replicas = self._rng.choice((1, 3))
+        self._rate = self._rng.choice((5, 20))
+
+    @property
+    def _image(self) -> str:
+        return self._state.services[SERVICE].view.task_template.container.image
+
+    def _check(self) -> None:
+        if (service := self._state.services.get(SERVICE)) is None or service.update is None:
+            return
+        if service.update.state == "completed" and not self._image.startswith(f"{GOOD}:"):
+            self.sim.report_violation("right-decision", f"the update to {self._image} completed")
+
+    def _tasks(self, name: str) -> set[str]:
+        return {task.id for task in self._state.tasks if task.view.container.image.startswith(f"{name}:")}
+
+    async def _request(self, path: str, seconds: float, timeout: float) -> None:
+        proxy = self._rng.choice(list(self.sim.machines.values())).kernel.proxy
+        is_affected = path == "/second"
+        proxy.statuses = dict.fromkeys(self._tasks(ERRORS) if is_affected else (), 500)
+        proxy.hanging = self._tasks(HANGS) if is_affected else set()
+        with suppress(ConnectionRefusedError, TimeoutError):
+            async with asyncio.timeout(timeout):
+                await proxy.request(HOST, path, seconds)
+
+    async def _poll(self) -> None:
+        while True:
+            await asyncio.sleep(self._rng.random())
+            await self._request("/poll", LONG_POLL, 2 * LONG_POLL)
+
+    async def _send_requests(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(LONG_POLLERS):
+                group.create_task(self._poll())
+            while True:
+                await asyncio.sleep(1 / self._rate)
+                group.create_task(self._request(self._rng.choice(("/", "/second")), 0.01, CLIENT_TIMEOUT))
+
+    async def _deploy(self, control: ControlPlane, state: ClusterState, image: str) -> None:
+        labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
+        template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": self._replicas}}
+        spec = json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
+        if (service := state.services.get(SERVICE)) is None:
+            await control.submit(CreateService(id=SERVICE, spec=spec))
+        else:
+            await control.submit(UpdateService(service=SERVICE, version=service.version, spec=spec))
+
+    def _unsettled(self) -> Iterator[str]:
+        yield from self._missing_nodes()
+        if (service := self._state.services.get(SERVICE)) is None:
+            yield "the service has not been created"
+        elif not compute_progress(self._state, service).converged:
+            yield f"the service has not converged: {service.update}, {service.traffic_check}"
+
+    async def main(self) -> None:
+        """Form the cluster, create the service and run the rounds."""
+        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim.heal()
+        await self._wait_for(self._missing_nodes)
+        await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
+        await self._wait_for(self._unsettled)
+        load = asyncio.create_task(self._send_requests())
+        for version in range(1, self.ROUNDS + 1):
+            await asyncio.sleep(15)
+            name, before = self._rng.choice((GOOD, ERRORS, HANGS)), self._image
+            await self._attempt(partial(self._deploy, image=f"{name}:{version}"))
+            await asyncio.sleep(self._rng.uniform(0, 8))
+            await self._strike()
+            sim.heal()
+            await self._wait_for(self._unsettled)
+            if self._image != (f"{name}:{version}" if name == GOOD else before):
+                sim.report_violation(
+                    "right-decision", f"{self._image} runs after the update to {name}:{version}"
+                )
+        observer.cancel()
+        load.cancel()
+        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
+            sim.report_violation("no-crash", error)
