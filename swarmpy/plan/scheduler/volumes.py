@@ -217,7 +217,8 @@ class VolumePlacement:
         if info.node.description.problem:  # as with running tasks, a slow or restarting Engine moves nothing
             return Wait(f"{where}, which reports a problem", "repair the node, or drain it")
         user, occupants = user_of(task), self._occupants_of(info.node.id)
-        for old in occupants.stopping.get(user, ()):
+        may_overlap = shared.may_overlap(self._state, self._state.services.get(task.service_id), task)
+        for old in () if may_overlap else occupants.stopping.get(user, ()):
             # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
             if task.desired > TaskState.READY or old.service_id != task.service_id:
                 return Wait(f"{where}, where the previous task is still stopping")
@@ -240,7 +241,10 @@ class VolumePlacement:
         """
         service = self._state.services.get(task.service_id)
         for other in occupants.with_volumes:
-            if user_of(other) == user_of(task) or not contested_volumes(self._state, service, other, task):
+            contested = contested_volumes(self._state, service, other, task)
+            if contested and (theirs := self._state.services.get(other.service_id)) is not None:
+                contested -= theirs.shared_names
+            if user_of(other) == user_of(task) or not contested:
                 continue
             if other.desired > TaskState.RUNNING and not other.kept:
                 return Wait(f"{where}, where {user_of(other).name} is still stopping")

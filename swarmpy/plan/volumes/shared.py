@@ -11,7 +11,7 @@ from collections.abc import Callable
 from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
-from swarmpy.plan.volumes.affinity import affinity_of, shared_by, sharers, stays_local
+from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, shared_by, sharers, stays_local
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
 from swarmpy.state.snapshot import ClusterState
 
@@ -33,6 +33,11 @@ def followed_volumes(state: ClusterState, service: Service | None, task: Task) -
         for name, volume in task_volumes(state, task, "", service).items()
         if (name in shared or name in service.shared_names) and stays_local(state, volume)
     )
+
+
+def may_overlap(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task's service shares a volume, and the task is the single writer of none."""
+    return service is not None and bool(service.shared_names) and not exclusive_volumes(state, service, task)
 
 
 def current_copies(state: ClusterState, name: str) -> list[Volume]:

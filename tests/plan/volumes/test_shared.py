@@ -54,6 +54,27 @@ def test_web_and_worker_share_their_volume(cluster, texts, in_one_release):
     assert cluster.where("web") + cluster.where("worker") == [home] * 5
 
 
+def test_nobody_waits_for_a_stopping_task_on_a_shared_volume(cluster):
+    """With a WebSocket open, a replaced task of `web` can take most of a minute to stop."""
+    cluster.deploy_stack(web(), worker())
+    [first] = cluster.slots("web")
+
+    def update(name, text):
+        service = cluster.service(name)
+        cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=text))
+
+    update("web", web(image="2"))
+    [second] = [task for task in cluster.slots("web") if task.id != first.id]
+    cluster.report(second, TaskState.RUNNING)
+    cluster.advance(6)
+    first = cluster.state.tasks[first.id]
+    assert (first.desired, first.status.state) == (TaskState.SHUTDOWN, TaskState.RUNNING)
+    update("web", web(image="3"))
+    update("worker", worker(image="worker:2"))
+    assert [task.node_id for task in cluster.slots("web")] == [first.node_id] * 2
+    assert {task.node_id for task in cluster.slots("worker")} == {first.node_id}
+
+
 def test_new_routed_service_with_replicas_shares_its_volume_for_good(cluster):
     assert announced(cluster.deploy(web(3))) == ["web"]
     [home] = set(cluster.where("web"))
