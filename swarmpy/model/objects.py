@@ -994,6 +994,10 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     restore: VolumeRestore | None = None
     restored_by: str = ""
     """The ID of the last `VolumeRestore` that filled it."""
+    used_until: int = 0
+    """For an old copy, the cluster time (ns) until which it was the current one; 0 if that is unknown."""
+    earlier_nodes: tuple[str, ...] = ()
+    """The IDs of the last nodes that had its data before a move or a restore."""
 
 
 class Blob(StrictStruct, frozen=True, gc=False):

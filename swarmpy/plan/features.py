@@ -83,6 +83,7 @@ IMAGE_COPIES = Feature("copies of images between nodes", 3)
 PREPARED_MOVES = Feature("moves that prepare the replacement first", 3)
 TRAFFIC_CHECKS = Feature("updates that are judged by their requests", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
+VOLUME_LINEAGE = Feature("records of a volume's earlier copies", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
 LABEL_FEATURES = {

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import json
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.restic import make_restic
+from swarmpy.cli.commands.backup import snapshots
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.model.objects import Receiver
 from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume, host_of, tags_of
 from swarmpy.ports.images import ImagePorts
 from swarmpy.state.changes import Delete, Put
@@ -102,3 +108,29 @@ async def test_a_path_on_the_only_nodes_disk_is_refused(api, run, tmp_path):  # 
     code, said = await run("snapshot", "configure", "--repo", str(path), "--password-file", "password")
     assert (code, len(before.nodes), api.control.current, path.exists()) == (1, 1, before, False)
     assert "would be lost with the only node" in said
+
+
+@pytest.mark.parametrize("quiet", [False, True])
+async def test_report_has_the_nodes_labels_and_a_trial_has_no_receivers(api, run, tmp_path, quiet):  # noqa: F811  a fixture
+    state = backup_file.read(SAMPLE.read_bytes(), PASSPHRASE).state
+    node = next(node for node in state.nodes if node.manager_address)
+    spec = json.dumps(json.loads(node.spec) | {"Labels": {"disk": "ssd", "rack": "a; b"}})
+    changes = [Put(replace(node, spec=spec)), Put(Receiver(id="r", name="on-call", url="json://localhost"))]
+    state = state.with_changes(changes, state.version, state.at)
+    (tmp_path / "backup").write_bytes(backup_file.write(state, state.at, PASSWORD, bytes(32)))
+    api.local.become("inactive")
+    code, said = await run("restore", "--passphrase-file", "password", *["--no-notify"] * quiet, "backup")
+    [request] = api.local.calls
+    assert (code, len(request.state.receivers), "sends no notifications" in said) == (0, 1 - quiet, quiet)
+    assert "Receivers: on-call" in said
+    assert f"    swarmpy node update --label-add disk=ssd --label-add 'rack=a; b' {node.hostname}\n" in said
+
+
+def test_a_volume_that_fits_no_node_is_an_error():
+    waiting = {"name": "data", "from": "w1", "to": "", "taken_at": "2030-01-01T00:00:00Z", "total": 1}
+    waiting |= {"failed": False, "error": "no node can take volume data"}
+    client = SimpleNamespace(get=lambda _: {"restores": [waiting]})
+    with pytest.raises(CommandError, match="not all volumes"):
+        snapshots._follow_volumes(
+            client, {"snapshot": {"volumes": [waiting]}, "manager": {"grace_period": 0}}
+        )

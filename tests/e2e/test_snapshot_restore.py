@@ -125,13 +125,16 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
         restore = ("restore", "--from-snapshot", *repository)
         listed = cluster.swarmpy(*restore, "--dry-run", seconds=120).stdout
         assert cluster.swarmpy("node", "ls", check=False).returncode
-        printed = cluster.swarmpy(*restore, seconds=240).stdout
+        restored = cluster.swarmpy(*restore, seconds=240, check=False)
+        assert (restored.returncode, "not all volumes" in restored.stderr) == (1, True)
+        printed = restored.stdout
         explained = cluster.swarmpy("explain", "app_db", check=False).stdout
         print(printed, explained)
         token = cluster.swarmpy("join-token", "-q", "worker").stdout.strip()
         cluster.swarmpy("join", "--token", token, cluster.lab.node("m1").address, node="w1")
         cluster.wait_running("app_db", 1, seconds=120)
         check_rows(cluster, expected)
+        assert "does not have that data" not in cluster.swarmpy("explain", "app_db", check=False).stdout
         cluster.wait_running("app_web", 2, seconds=60)
         for node in ("m1", "w1"):
             [container] = cluster.container_ids("app_web", node)

@@ -23,6 +23,7 @@ from swarmpy.pki.backup import CHUNK_BYTES, SALT_BYTES, BackupError
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.cluster.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
+from swarmpy.state.changes import Delete
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import backup_file
 
@@ -117,6 +118,8 @@ async def become_manager(
 ) -> render.Json:
     """Restore `state` with the request's addresses, and describe the new manager. Raises ClusterError."""
     query, cluster = request.query, require_cluster(state)
+    muted = list(state.receivers) if body.strict_flag(request, "no_notify") else []
+    state = state.with_changes([Delete("receiver", item.id) for item in muted], state.version, state.at)
     restore_request = RestoreRequest(
         state=state,
         listen_address=query.get("listen_addr", ""),
@@ -131,6 +134,8 @@ async def become_manager(
     manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
     if cluster.active_unlock_key:
         manager["unlock_key"] = cluster.active_unlock_key
+    if muted:
+        manager["receivers_removed"] = True
     if cluster.snapshots is not None:
         manager["snapshots_suspended"] = True
     return manager
@@ -183,6 +188,7 @@ def summary(opened: backup_file.Backup) -> render.Json:
                 "role": node.role.api_name,
                 "address": node.status.address,
                 "down": node.status.state is NodeState.DOWN,
+                "labels": node.view.labels,
             }
             for node in sorted(state.nodes, key=lambda item: item.hostname)
         ],
@@ -191,6 +197,7 @@ def summary(opened: backup_file.Backup) -> render.Json:
         "secrets": sorted(item.name for item in state.listed(SECRET)),
         "configs": sorted(item.name for item in state.listed(CONFIG)),
         "volumes": sorted({item.name for item in state.volumes}),
+        "receivers": sorted(item.name for item in state.receivers),
         "images": _needed_images(state),
     }
 

@@ -15,8 +15,9 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume_moves import MAX_TEXT
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import restore_planner
+from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.state.changes import Change, Delete, Put
@@ -60,8 +61,22 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
                 f"volume {group[0].name} cannot be restored on node {node.hostname}: {obstacle}; choose "
                 "another node, or see --overwrite and --as"
             )
-    target = target or targets.choose(group)
+    target = target or _choose(state, targets, group)
     return [Put(restore_planner.with_target(now, state, item, target), "snapshot restore") for item in group]
+
+
+def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[Volume]) -> str:
+    """In a small cluster, the only node that is left may have an old copy."""
+    try:
+        return targets.choose(group)
+    except FailedPrecondition as error:
+        usable = (node for node in state.nodes if is_reachable(node) and is_active(node))
+        for node in (node for node in usable if not targets.obstacle(group, node, overwrite=True)):
+            raise FailedPrecondition(
+                f"{error.message}, or export the copy on node {node.hostname} if you need it, and replace it "
+                f"with --node {node.hostname} --overwrite"
+            ) from None
+        raise
 
 
 def _check_idle(volume: Volume) -> None:
@@ -133,12 +148,13 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
         restored_from=0, options=old.options, restore=None, restored_by=restore.id,
     )  # fmt: skip
     cause = f"volume {new.name} was restored on node {new.node_name}"
-    changes: list[Change] = [Put(new, cause)]
+    changes: list[Change] = [Put(as_successor(state, new, old), cause)]
     if old.id != new.id:
         left = replace(
             old, users=(), left_by=tuple(sorted({*old.left_by, *old.users})), unclaimed=False, found=False,
             restored_from=0, restore=None,
         )  # fmt: skip
+        left = as_old_copy(state, left) if old.users else left
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
     waiting = (task for task in state.unassigned_tasks() if user_of(task) in users or not users)
     # They have waited for this data, so they go to it whatever their affinity.

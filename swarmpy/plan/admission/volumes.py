@@ -29,6 +29,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import survey
 from swarmpy.plan.volumes.affinity import has_one_replica
 from swarmpy.plan.volumes.holds import end_hold
+from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.changes import Change, Delete, Put
@@ -129,7 +130,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
             found=False, move=None,
         )  # fmt: skip
         cause = f"volume {name} moved to node {new.node_name}"
-        changes += [Put(new, cause), Put(stale, cause)]
+        changes += [Put(as_successor(state, new, old), cause), Put(as_old_copy(state, stale), cause)]
     return changes
 
 
@@ -155,7 +156,7 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
             former = replace(
                 other, users=rest, left_by=left_by, unclaimed=False, found=False, restored_from=0
             )
-            changes.append(Put(former, cause))
+            changes.append(Put(as_old_copy(state, former) if taken else former, cause))
     claimed = tuple(sorted({*volume.users, *users.values()}))
     imported = replace(
         volume,
@@ -168,6 +169,7 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         found=False,
         unwritten=False,
         restored_from=0,
+        used_until=0,
     )
     return [Put(imported, cause), *changes]
 

@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Repository, SnapshotSettings, Volume
+from swarmpy.model.objects import Repository, SnapshotSettings, Volume, VolumeSnapshot
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan import images
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.snapshots.status import latest_stored, volume_entries
 from swarmpy.plan.volumes import sources
 from swarmpy.plan.volumes.mounts import is_local, new_volume
 from swarmpy.state.changes import Change, Delete, Put
@@ -38,6 +39,7 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
     settings = replace(cluster.snapshots or SnapshotSettings(repository=repository), repository=repository)
     changes: list[Change] = [Put(replace(cluster, snapshots=replace(settings, suspended=True)))]
     changes += [Delete("image", image.id) for image in images.unused(state)]
+    changes += _known_snapshots(state, manifest)
     for node in () if grace else state.nodes:
         changes.append(
             Put(replace(node, status=replace(node.status, state=NodeState.DOWN, message=MESSAGE_LOST)))
@@ -56,6 +58,20 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
         missing=tuple(volume for volume, entry in recorded if entry is None),
         skipped=tuple(entry for entry in manifest.volumes if entry.restic_id not in used),
     )
+
+
+def _known_snapshots(state: ClusterState, manifest: Manifest) -> Iterator[Change]:
+    """A snapshot's cluster state knows only the snapshots before it. Give its volumes their real times."""
+    if (last := latest_stored(state)) is None:
+        return
+    entries = volume_entries(state)
+    for saved in manifest.volumes:
+        key = saved.name, saved.node_id
+        blank = VolumeSnapshot(name=saved.name, node_id=saved.node_id, node_name=saved.node_name)
+        entries[key] = replace(
+            entries.get(key, blank), taken_at=saved.taken_at, restic_id=saved.restic_id, size=saved.size
+        )
+    yield Put(replace(last, volumes=tuple(entry for _, entry in sorted(entries.items()))))
 
 
 def _is_current(volume: Volume) -> bool:

@@ -64,7 +64,7 @@ class VolumeQueue:
         self.untried.add_all(self.tasks.keys())
 
     def sync(self, old: ClusterState, new: ClusterState) -> None:
-        """Queue the tasks that are affected by changes to services, volumes and the cluster default."""
+        """Queue the tasks that are affected by changes to services, volumes, snapshots and the cluster."""
         if not self.tasks:
             return
         self.retry("service", services := changed_ids(old.services, new.services))
@@ -77,7 +77,8 @@ class VolumeQueue:
         for volume in (item for pair in pairs for item in pair if item is not None):
             self.retry("volume", (volume.name,))
             self.retry("user", (user.name for user in volume.users))
-        if old.cluster is not new.cluster or any(_is_held(one) != _is_held(other) for one, other in pairs):
+        has_changed = old.cluster is not new.cluster or old.snapshots is not new.snapshots
+        if has_changed or any(_is_held(one) != _is_held(other) for one, other in pairs):
             self.retry_all()
 
 

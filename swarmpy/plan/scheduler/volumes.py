@@ -204,7 +204,9 @@ class VolumePlacement:
             wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
         else:
             wait = Wait(f"{where}, which {_UNSUITABLE}", move)
-        return Wait(wait.text, f"{wait.remedy}, or {waits.GIVE_UP}") if pinned else None
+        if not wait.is_complete:
+            wait = Wait(wait.text, f"{wait.remedy}, or {waits.GIVE_UP}")
+        return wait if pinned else None
 
     def _on_usable_node(
         self, task: Task, required: Requirements, info: NodeInfo, where: str

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from swarmpy.model.objects import Snapshot, VolumeSnapshot
+from msgspec.structs import replace
+
+from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.plan.snapshots.schedule import history, overdue_at, settings_of
+from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name
 from swarmpy.state.snapshot import ClusterState
 
@@ -52,6 +56,24 @@ def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
     return {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
 
 
+def last_good(
+    state: ClusterState, entries: Mapping[Key, VolumeSnapshot], volume: Volume
+) -> VolumeSnapshot | None:
+    """Return the entry with the latest snapshot of a volume's data, which may have been on another node."""
+
+    def is_of_this_data(entry: VolumeSnapshot) -> bool:
+        there = state.volume_on(entry.name, entry.node_id)
+        if there is None or there.moved_to or there.id == volume.id:
+            return True
+        return not there.users and entry.taken_at <= (there.used_until or there.updated_at)
+
+    found = (
+        entries.get((volume.name, key)) for key in sorted({volume.node_id, *predecessors(state, volume)})
+    )
+    stored = (entry for entry in found if entry is not None and entry.taken_at and is_of_this_data(entry))
+    return max(stored, key=lambda entry: entry.taken_at, default=None)
+
+
 def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     """Return the protection at the wall-clock time `now` of the volumes that snapshots or the cluster know.
 
@@ -61,6 +83,7 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         return {}
     entries, last, stored = volume_entries(state), latest(state), latest_stored(state)
     since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
+    recorded = dict(entries)
     for record in state.volumes:
         key = record.name, record.node_id
         is_new = key not in entries or (
@@ -69,6 +92,12 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         if is_new and record.users and is_local(record) and record.node_id in state.nodes:
             entries[key] = VolumeSnapshot(name=key[0], node_id=key[1], node_name=node_name(state, key[1]))
             since[key] = max(record.created_at, stored.started_at if stored else 0)
+        earlier = last_good(state, recorded, record) if record.users and key in entries else None
+        if earlier is not None and earlier.node_id != record.node_id:
+            since[key] = earlier.taken_at
+            entries[key] = replace(
+                entries[key], taken_at=earlier.taken_at, restic_id=earlier.restic_id, size=earlier.size
+            )
     failure = "; ".join(last.errors) if last is not None and not last.restic_id else ""
     deadlines = {time: overdue_at(settings, time) for time in set(since.values())}
 

@@ -8,12 +8,15 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeUser
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
 from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
+from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
 from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volumes.relocation import must_leave
+from swarmpy.plan.volumes.restores import name_for
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -33,6 +36,9 @@ def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
             if volume.node_id != task.node_id and keeps_data_of(state, task, volume):
                 here = state.volume_on(volume.name, task.node_id)
                 resumed = here is not None and (here.resumed or is_old_copy(here, user))
+                if not resumed and _was_restored(state, task, volume):
+                    notes |= dict.fromkeys(_superseded_by_restore(state, user, volume))
+                    continue
                 note = (
                     f"{user.name} left volume {volume.name} behind on node "
                     f"{node_name(state, volume.node_id)}: its task on node {node_name(state, task.node_id)} "
@@ -42,6 +48,20 @@ def left_behind(state: ClusterState, tasks: Iterable[Task]) -> list[str]:
             elif volume.node_id == task.node_id and keeps_data_of(state, task, volume):
                 notes |= dict.fromkeys(_no_longer_shared(state, user, volume))
     return list(notes)
+
+
+def _was_restored(state: ClusterState, task: Task, left: Volume) -> bool:
+    """Return whether the task has a snapshot's data in the place of a volume on another node."""
+    here = state.volume_on(name_for(state, task, left, task.node_id), task.node_id)
+    return here is not None and (bool(here.restored_by) or left.node_id in predecessors(state, here))
+
+
+def _superseded_by_restore(state: ClusterState, user: VolumeUser, volume: Volume) -> Iterator[str]:
+    if is_reachable(state.nodes.get(volume.node_id)):
+        yield (
+            f"{user.name} runs on data that was restored from a snapshot: the volume {volume.name} that it "
+            f"left behind on node {node_name(state, volume.node_id)} may have later changes"
+        )
 
 
 def _no_longer_shared(state: ClusterState, user: VolumeUser, volume: Volume) -> Iterator[str]:

@@ -24,6 +24,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, shared_by
 from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.homes import is_pinned
+from swarmpy.plan.volumes.lineage import as_old_copy
 from swarmpy.plan.volumes.mounts import (
     is_local,
     mounts_volume,
@@ -146,11 +147,12 @@ class _Recorder:
                 and mounts_volume(self._state, task, other)
             ):
                 leaving = self._leaving(other, volume, user)
-                self.changed[key] = replace(
+                left = replace(
                     other,
                     users=tuple(item for item in other.users if item not in leaving),
                     left_by=tuple(sorted({*other.left_by, *leaving})),
                 )
+                self.changed[key] = as_old_copy(self._state, left)
                 volume = replace(volume, users=tuple(sorted({*volume.users, *leaving} - {user})))
                 if old_copy and other.name == volume.name:
                     volume = replace(volume, resumed=True)
@@ -163,6 +165,7 @@ class _Recorder:
             moved_to="",
             unclaimed=False,
             found=False,
+            used_until=0,
         )
 
     def _leaving(self, old: Volume, new: Volume, user: VolumeUser) -> set[VolumeUser]:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes import recovery
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.snapshot import ClusterState
 
@@ -25,6 +24,8 @@ class Wait:
     text: str
     """Begins with "volume", and has no colon."""
     remedy: str = ""
+    is_complete: bool = False
+    """Whether the remedy saves data, so that giving up on the volume is not suggested besides."""
 
     @property
     def reason(self) -> str:
@@ -53,21 +54,16 @@ def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
 def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
     """Return the wait for volumes on a node that is down or was removed."""
     exists, node = node_id in state.nodes, node_name(state, node_id)
-    unused = (item for item in state.volumes_named(names[0]) if not item.users)
-    others = [item for item in unused if is_reachable(state.nodes.get(item.node_id))]
-    remedies = ["start the node"] if exists else []
-    settings = state.cluster.snapshots if state.cluster else None
-    if settings is not None and not any(fnmatchcase(names[0], pattern) for pattern in settings.exclude):
-        remedies.append(f"restore the last snapshot with 'swarmpy snapshot restore --from {node} {names[0]}'")
-    if others:
-        older = node_name(state, max(others, key=lambda item: (item.updated_at, item.id)).node_id)
-        remedies.append(f"go back to an older copy with 'swarmpy volume use --node {older} {names[0]}'")
-    remedies += [
+    text = f"{located(state, names, node_id)}, which {'is down' if exists else 'was removed'}"
+    lost = state.volume_on(names[0], node_id)
+    if lost is not None and (advice := recovery.advice(state, lost)):
+        return Wait(text, advice, is_complete=True)
+    remedies = [
+        *(["start the node"] if exists else []),
         "import a backup on another node with 'swarmpy volume import'",
         f"start empty with 'swarmpy volume rm --force --node {node} {' '.join(names)}'",
     ]
-    which = "is down" if exists else "was removed"
-    return Wait(f"{located(state, names, node_id)}, which {which}", ", ".join(remedies))
+    return Wait(text, ", ".join(remedies))
 
 
 def for_restore(volume: Volume) -> Wait:

@@ -10,15 +10,17 @@ from msgspec.structs import replace
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Repository, SnapshotSettings, VolumeUser
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.cluster.snapshot_restore import prepare
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.restores import restore_problems
+from swarmpy.plan.snapshots import status
 from swarmpy.plan.volumes import restore_planner, sources
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
+from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, make_node
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
@@ -46,6 +48,18 @@ class Cluster(VolumeHarness):
             if name not in without
         )  # fmt: skip
         self.manifest = Manifest(id="s", cluster_id="c", taken_at=self.now, volumes=entries)
+        known = tuple(
+            VolumeSnapshot(name=one.name, node_id=one.node_id, taken_at=one.taken_at, restic_id=one.restic_id)
+            for one in entries
+        )
+        self.put(Put(Snapshot(id="s", state="complete", restic_id="manifest", volumes=known)))
+
+    def move(self, source, target):
+        self.submit(c.MoveVolume(id=target, name="data", node_id=f"node-{source}", target=f"node-{target}"))
+        return self.finish_move()
+
+    def notes(self):
+        return " ".join(left_behind(self.state, self.slots()))
 
     def lose(self, node):
         self.set_node(node, state=NodeState.DOWN)
@@ -371,7 +385,9 @@ def test_restore_is_not_reported_as_stuck_before_the_first_node_is_ready(cluster
 def test_restore_is_not_suggested_for_an_excluded_volume(cluster):
     settings = SnapshotSettings(repository=REPOSITORY, exclude=("d*",))
     cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
-    cluster.lose(deploy_database(cluster))
+    home = deploy_database(cluster)
+    cluster.snapshot(without=("data",))
+    cluster.lose(home)
     assert "which is down" in cluster.reasons()
     assert "snapshot restore" not in cluster.reasons()
 
@@ -383,3 +399,89 @@ def test_copy_on_a_lost_node_is_not_suggested_when_the_next_node_fails(cluster):
     cluster.lose(*cluster.where())
     assert "snapshot restore" in cluster.reasons()
     assert "volume use" not in cluster.reasons()
+
+
+def at_level(cluster, level):
+    cluster.put(Put(replace(cluster.state.cluster, feature_level=level)))
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("snapshot_is_newer", [False, True])
+def test_advice_recommends_the_newest_data_and_following_it_works(cluster, level, snapshot_is_newer):
+    at_level(cluster, level)
+    old = deploy_database(cluster)
+    cluster.advance(3600)
+    home = cluster.move(old, other_than(old))
+    cluster.advance(3600)
+    if snapshot_is_newer:
+        cluster.snapshot()
+        cluster.hold(old)  # an export, which writes to the old copy's record
+        cluster.release(old)
+    cluster.advance(600)
+    cluster.lose(home)
+    restore, use = f"'swarmpy snapshot restore --from {home} data'", f"'swarmpy volume use --node {old} data'"
+    recommended, _, listed = cluster.reasons().partition(". What is left, newest first: ")
+    assert recommended.endswith(f"if it is gone, run {restore if snapshot_is_newer else use}")
+    assert listed.endswith(f"with {use if snapshot_is_newer else restore}")
+    assert ("(10 minutes before the loss)" if snapshot_is_newer else "(2 hours before the loss)") in listed
+    assert ("(70 minutes before the loss)" if level == 3 else "UTC or earlier") in listed
+    cluster.request(source=home)
+    cluster.finish_restores()
+    assert len(cluster.data()) == 1
+
+
+def test_refusal_names_the_node_whose_old_copy_is_in_the_way(cluster):
+    old = deploy_database(cluster)
+    home = cluster.move(old, other_than(old))
+    for node in {"w1", "w2", "w3"} - {old}:
+        cluster.lose(node)
+    with pytest.raises(FailedPrecondition, match=f"--node {old} --overwrite"):
+        cluster.request(source=home)
+    cluster.request(source=home, node=old, overwrite=True)
+    cluster.finish_restores()
+    assert cluster.data() == [[f"data@{old}", f"wal@{old}"]]
+
+
+def test_no_snapshot_is_recommended_that_was_never_taken(cluster):
+    cluster.deploy(stateful())
+    cluster.lose(*cluster.where())
+    assert "snapshot restore" not in cluster.reasons()
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_restored_task_is_not_said_to_lack_its_data(cluster, level):
+    at_level(cluster, level)
+    home = deploy_database(cluster)
+    cluster.lose(home)
+    cluster.request()
+    cluster.finish_restores()
+    assert cluster.notes() == ""
+    [restored] = cluster.where()
+    cluster.move(restored, *({"w1", "w2", "w3"} - {home, restored}))
+    assert cluster.notes() == ""
+    cluster.set_node(home, state=NodeState.READY)
+    assert f"on node {home} may have later changes" in cluster.notes()
+
+
+def test_restored_cluster_has_its_data_and_knows_its_snapshot(cluster):
+    deploy_database(cluster)
+    later = tuple(replace(one, taken_at=one.taken_at + SECOND) for one in cluster.manifest.volumes)
+    cluster.manifest = replace(cluster.manifest, volumes=later)
+    cluster.recover("a")
+    cluster.finish_restores()
+    assert (len(cluster.data()), cluster.notes()) == (1, "")
+    protection = status.protections(cluster.now, cluster.state)["data", "node-new-a"]
+    assert protection.entry.taken_at == later[0].taken_at
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_moved_volume_keeps_its_last_snapshot(cluster, level):
+    at_level(cluster, level)
+    old = deploy_database(cluster)
+    home = cluster.move(old, other_than(old))
+    if level == 3:
+        cluster.set_node(old, state=NodeState.DOWN)
+        cluster.remove_node(old)
+        assert cluster.state.volume_on("data", f"node-{old}") is None
+    protection = status.protections(cluster.now, cluster.state)["data", f"node-{home}"]
+    assert (protection.health, protection.entry.restic_id) == ("ok", f"data@{old}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -22,6 +23,8 @@ def restore_query(parsed: ParsedArgs) -> dict[str, str]:
         "dry_run": str(int(parsed.get_bool("dry-run"))),
         "force": str(int(parsed.get_bool("force"))),
     }
+    if parsed.get_bool("no-notify"):
+        query["no_notify"] = "1"
     if parsed.has("grace-period"):
         query["grace_period"] = str(parsed.values["grace-period"] // SECOND)
     return query
@@ -43,6 +46,8 @@ def describe(summary: dict[str, Any], *, from_file: bool = True) -> Iterator[str
     }
     for kind, items in (names | {kind: summary[kind] for kind in kinds}).items():
         yield f"{kind.capitalize() + ':':11}{', '.join(items) or 'none'}"
+    if receivers := summary.get("receivers"):
+        yield f"Receivers: {', '.join(receivers)}"
     for number, item in enumerate(images := summary.get("images", [])):
         source = "pushed" if item["pushed"] else "registry"
         yield f"{'' if number else 'Images:':11}{item['image']} ({source}; for {', '.join(item['services'])})"
@@ -60,6 +65,8 @@ def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[s
     if unlock_key := manager.get("unlock_key"):
         yield from ("Autolock is on, with the key that the cluster had when the backup was taken.", "")
         yield from (*unlock_instructions(unlock_key).splitlines(), "")
+    if manager.get("receivers_removed"):
+        yield from ("The receivers were left out: this cluster sends no notifications.", "")
     if manager.get("snapshots_suspended"):
         yield "Snapshots are suspended, since the original cluster may still run. If it is gone, run:"
         yield from ("", "    swarmpy snapshot configure --resume", "")
@@ -68,6 +75,7 @@ def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[s
         if nodes:
             yield from ("", "The old nodes are down. Remove those that are gone for good:", "")
             yield f"    swarmpy node rm {' '.join(node['id'] for node in nodes)}"
+        yield from _label_steps(nodes)
         return
     if workers := [node for node in nodes if node["role"] == "worker"]:
         listed = ", ".join(f"{node['name']} at {node['address']}" for node in workers)
@@ -81,3 +89,17 @@ def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[s
     if others := [node["id"] for node in nodes if node["role"] == "manager"]:
         yield from ("The old managers are now workers, and down. Remove those that are gone for good:", "")
         yield f"    swarmpy node rm {' '.join(others)}"
+    yield from _label_steps([node for node in nodes if node["role"] == "manager"])
+
+
+def _label_steps(nodes: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield the commands that give new nodes the labels of those that they replace."""
+    if labelled := [node for node in nodes if node.get("labels")]:
+        yield from ("", "Then give the new nodes the old ones' labels. Change the names that differ:", "")
+    for node in labelled:
+        flags = (
+            word
+            for key, value in sorted(node["labels"].items())
+            for word in ("--label-add", f"{key}={value}")
+        )
+        yield f"    swarmpy node update {shlex.join((*flags, node['name']))}"

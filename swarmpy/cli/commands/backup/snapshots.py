@@ -154,7 +154,7 @@ def _missing_steps(missing: list[Json]) -> Iterator[str]:
 
 
 def _follow_volumes(client: Client, reply: Json) -> int:
-    """Wait for the restores that can run now. Only one that has failed is an error."""
+    """Wait for the restores that can run now. It is an error if one has failed or fits no node."""
     if not reply["snapshot"]["volumes"]:
         return 0
     echo("")
@@ -174,7 +174,7 @@ def _follow_volumes(client: Client, reply: Json) -> int:
         return 0
     echo_lines(["These volumes are not restored yet, and their tasks wait. The cluster keeps trying:", ""])
     _print_restores(restores)
-    if any(item["failed"] for item in restores):
+    if any(item["failed"] or item["error"] for item in restores):
         raise CommandError(
             "the cluster is restored, but not all volumes: see `swarmpy snapshot restore --list`"
         )

@@ -49,6 +49,7 @@ GROUP = CommandGroup(
                     "--from-snapshot, none unless given",
                     default="1h0m0s",
                 ),
+                Flag("no-notify", BOOL, "Leave out the receivers of notifications, as for a trial restore"),
             ),
         ),
     ),

@@ -1,0 +1,97 @@
+"""The advice for a volume whose node is lost: the snapshot and copies that are left, newest first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from fnmatch import fnmatchcase
+
+from swarmpy.model.objects import Volume
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.state.snapshot import ClusterState
+
+MAX_SOURCES = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """Data that a task could start on. `time` (ns) is when it was current, or the latest that can be."""
+
+    name: str
+    command: str
+    time: int
+    is_exact: bool = True
+    is_of_lost_node: bool = False
+    """Whether it was taken after the data had come there, and so after the old copies were left."""
+
+
+def sources(state: ClusterState, lost: Volume) -> list[Source]:
+    """Return what is left of a lost volume, newest first."""
+    snapshots, copies = list(_snapshot(state, lost)), list(_copies(state, lost))
+
+    def rank(item: Source) -> tuple[int, bool]:
+        is_older = not item.is_exact and snapshots and snapshots[0].is_of_lost_node
+        return min(item.time, snapshots[0].time) if is_older else item.time, item in snapshots
+
+    return sorted([*snapshots, *copies], key=rank, reverse=True)
+
+
+def advice(state: ClusterState, lost: Volume) -> str:
+    """Recommend the newest source and list all with their ages, or return "" if there is none.
+
+    The text is stored with the task, so the ages count from the loss of the node and not from now.
+    """
+    if not (found := sources(state, lost)[:MAX_SOURCES]):
+        return ""
+    node = state.nodes.get(lost.node_id)
+    lost_at = node.status.since if node else 0
+    items = [_describe(found[0], lost_at)]
+    items += (f"{_describe(item, lost_at)}, with '{item.command}'" for item in found[1:])
+    first = "start the node to keep all data; if it is gone, run" if node else "run"
+    order = ", newest first" if len(found) > 1 else ""
+    return f"{first} '{found[0].command}'. What is left{order}: {'; '.join(items)}"
+
+
+def _snapshot(state: ClusterState, lost: Volume) -> Iterator[Source]:
+    if state.cluster is None or (settings := state.cluster.snapshots) is None:
+        return
+    from swarmpy.plan.snapshots import status
+
+    command = f"swarmpy snapshot restore --from {node_name(state, lost.node_id)} {lost.name}"
+    if entry := status.last_good(state, status.volume_entries(state), lost):
+        yield Source("the snapshot", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id)
+    elif lost.restored_by and not any(fnmatchcase(lost.name, pattern) for pattern in settings.exclude):
+        yield Source("the snapshot that it was restored from", command, 0, is_exact=False)
+
+
+def _copies(state: ClusterState, lost: Volume) -> Iterator[Source]:
+    for item in state.volumes_named(lost.name):
+        is_idle = not (item.users or item.provisional) and is_local(item)
+        if is_idle and is_reachable(state.nodes.get(item.node_id)):
+            node = node_name(state, item.node_id)
+            command = f"swarmpy volume use --node {node} {item.name}"
+            yield Source(
+                f"the copy on node {node}", command, item.used_until or item.updated_at, item.used_until > 0
+            )
+
+
+def _describe(source: Source, lost_at: int) -> str:
+    if not source.time:
+        return source.name
+    date = f"{datetime.fromtimestamp(source.time // SECOND, UTC):%Y-%m-%d %H:%M} UTC"
+    if not source.is_exact:
+        return f"{source.name} from {date} or earlier"
+    return f"{source.name} from {date}" + (
+        f" ({_age(lost_at - source.time)} before the loss)" if lost_at else ""
+    )
+
+
+def _age(nanoseconds: int) -> str:
+    seconds = max(nanoseconds // SECOND, 0)
+    for unit, length in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length} {unit}"
+    return f"{seconds} s"
