@@ -98,6 +98,7 @@ def findings(seen: Observed) -> list[Finding]:
         _quorum,
         _certificate,
         _volume_affinity,
+        _ingress_isolation,
     )
     return [finding for check in checks for finding in check(seen)]
 
@@ -320,6 +321,15 @@ def _certificate(seen: Observed) -> Iterator[Finding]:
         yield Finding("certificate", "warning", f"expires on {until} and is overdue for renewal", fix)
     else:
         yield Finding("certificate", "ok", f"valid until {until}; it is renewed automatically")
+
+
+def _ingress_isolation(seen: Observed) -> Iterator[Finding]:
+    if (seen.status or {}).get("cluster", {}).get("ingress_isolation") is False:
+        message = "tasks with a published port or a route can reach each other's unpublished ports"
+        fix = (
+            "Run `swarmpy swarm update --ingress-isolation on`. Services that do so need an overlay network."
+        )
+        yield Finding("ingress", "warning", message, fix)
 
 
 def _volume_affinity(seen: Observed) -> Iterator[Finding]:

@@ -28,7 +28,7 @@ from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.plan.network import host_usage
+from swarmpy.plan.network import host_usage, isolation
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
@@ -70,6 +70,7 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         volume_affinity=AUTO,
         disk_threshold=DEFAULT_THRESHOLD,
         log_rotation=True,
+        ingress_isolation=True,
         feature_level=FEATURE_LEVEL,
     )
     if request.auto_lock:
@@ -132,7 +133,8 @@ def init_command(
 
 def _validate(request: InitRequest) -> None:
     validate_spec(request.spec)
-    disks.admit(ClusterState(), Cluster(id="", spec=request.spec))
+    for admit in (disks.admit, isolation.admit):
+        admit(ClusterState(), Cluster(id="", spec=request.spec))
     if request.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {request.availability!r} is not active, pause or drain")
     if request.data_path_port and not 1024 <= request.data_path_port <= 49151:

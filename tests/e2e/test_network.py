@@ -10,6 +10,7 @@ import pytest
 
 from swarmpy.adapters.overlay.naming import namespace_name
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.test_routes import wait_served
 from tests.e2e.traffic import http_get, traffic, wait_for_response, wait_until_balanced
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
@@ -338,3 +339,40 @@ def test_network_in_use_cannot_be_removed_and_lists_users(cluster: Cluster, fron
     assert (shown["Driver"], shown["Scope"], shown["Attachable"]) == ("overlay", "swarm", True)
     assert [item["Name"].split(".")[0] for item in shown["Services"]["web"]["Tasks"]] == ["web"]
     assert [item["IP"] for item in shown["Peers"]] == [address(cluster, task["Node"])]
+
+
+@pytest.mark.full
+def test_only_the_mesh_and_the_proxies_reach_a_task_over_the_ingress_network(cluster: Cluster) -> None:
+    cluster.create(
+        "shop", "--route", "shop.test,tls=off", "-p", f"{PORT}:80", "--constraint", "node.hostname==w1"
+    )
+    cluster.create("other", "-p", f"{PORT + 1}:80", "--constraint", "node.hostname==w2")
+    for name in ("shop", "other"):
+        cluster.wait_running(name, 1)
+    shop = re.findall(r"inet ([0-9.]+)", inside(cluster, "shop", "ip", "address", "show", "ing0"))[0]
+    targets = [f"{address(cluster, node)}:{PORT}" for node in ("m1", "w1", "w2")]
+    targets.append(f"[{cluster.lab.node('m1').address6}]:{PORT}")
+    proxies = [f"{address(cluster, node)}:80" for node in ("m1", "w1")]
+    for target in targets:
+        wait_for_response(cluster, "c1", target)
+    wait_served(cluster, "m1", "w1")
+
+    def is_open() -> bool:
+        return "version=" in inside(cluster, "other", "timeout", "5", "wget", "-qO-", f"http://{shop}/")
+
+    assert not is_open(), "a new cluster is isolated"
+    with (
+        traffic(cluster, *targets) as published,
+        traffic(cluster, *proxies, keep_alive=True, host="shop.test") as routed,
+    ):
+        try:
+            cluster.swarmpy("swarm", "update", "--ingress-isolation", "off")
+            wait_until(is_open, 30, "tasks reach each other")
+            assert "--ingress-isolation on" in cluster.swarmpy("doctor", check=False).stdout
+        finally:
+            cluster.swarmpy("swarm", "update", "--ingress-isolation", "on")
+        wait_until(lambda: not is_open(), 30, "tasks are isolated again")
+        cluster.swarmpy("service", "update", "--update-order", "start-first", "--image", WEB_2, "shop")
+    published.assert_no_failures(min_requests=20)
+    routed.assert_no_failures(min_requests=20)
+    cluster.swarmpy("net", "doctor")

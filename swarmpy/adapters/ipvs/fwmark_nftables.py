@@ -58,9 +58,10 @@ class NftMarker:
         return MarkState(numbers, found.label if intact else "", found)
 
     def label(self, table: SandboxTable) -> str:
-        """Return a digest of the VIPs, whether each has backends, and the return path."""
+        """Return a digest of the VIPs, whether each has backends, the return path and the isolation."""
         vips = sorted((vip, not backends) for vip, backends in backends_of(table).items())
-        return fingerprint.digest((vips, table.ingress_address, table.returns, table.ingress_address6))
+        ingress = table.ingress_address, table.returns, table.ingress_address6, *table.ingress_peers
+        return fingerprint.digest((vips, *ingress))
 
     def write(
         self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
@@ -111,6 +112,7 @@ def _render_full(
         *half_close.RULES,
         "}",
         *(balancer_rules.return_rules(table, path) if path else ()),
+        *(balancer_rules.isolation_rules(table, path) if table.ingress_peers else ()),
         *_add_chains(_Chain.of(vip, number) for vip, number in numbers.items()),
     ]
 
@@ -129,9 +131,8 @@ def _render_diff(
                   f"flush chain {balancer_rules.TABLE} {chain.name}",
                   f"delete chain {balancer_rules.TABLE} {chain.name}"]  # fmt: skip
     lines += _add_chains(_Chain.of(vip, after[vip]) for vip in after.keys() - unchanged)
-    return lines + (
-        balancer_rules.return_rules(table, path) if path else balancer_rules.remove_return_rules()
-    )
+    lines += balancer_rules.return_rules(table, path) if path else balancer_rules.remove_return_rules()
+    return lines + balancer_rules.isolation_rules(table, path)
 
 
 def _add_chains(chains: Iterable[_Chain]) -> list[str]:

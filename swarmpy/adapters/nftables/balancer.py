@@ -37,6 +37,7 @@ _PROBE_TABLE = SandboxTable(
     ingress_address="192.0.2.5",
     returns=(Return(1, "02:00:00:00:00:01", "192.0.2.6", "2001:db8::6"),),
     ingress_address6="2001:db8::5",
+    ingress_peers=("02:00:00:00:00:01",),
 )
 
 _PROBE_MESH = MeshTable(
@@ -182,11 +183,12 @@ def _known_services(
 def _return_rules_changed(
     current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None, env_digest: str
 ) -> bool:
-    """Return whether the return path rules must be rewritten or removed.
+    """Return whether the return path and isolation rules must be rewritten or removed.
 
     `env_digest` is the digest of the current policy routing state.
     """
-    if not table.returns and "back_zone" not in current.chains:
+    installed = any(chain in current.chains for chain in ("back_zone", *balancer_rules.ISOLATION_CHAINS))
+    if not (table.returns or table.ingress_peers or installed):
         return False
     if before is None or balancer_rules.digest(before) != current.label:
         return True

@@ -37,6 +37,12 @@ _RETURN_CHAINS = {
     "back_route": "type route hook output priority -150;",
     "back_only": "type filter hook output priority 0;",
 }
+ISOLATION_CHAINS = {
+    "isolate_in": "type filter hook prerouting priority -310;",
+    "isolate_out": "type filter hook output priority 10;",
+}
+INGRESS_LINK = "ing0"
+"""The name that the Engine is going to give a container's link to the ingress network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +100,8 @@ def render_full(table: SandboxTable, path: ReturnPath | None, seed: str) -> str:
     lines = [f"table {TABLE}", f"delete table {TABLE}", *base_rules()]
     if path:
         lines += return_rules(table, path)
+    if table.ingress_peers:
+        lines += isolation_rules(table, path)
     for service in table.services:
         lines += _service_rules(service, seed)
     lines += _elements("add", (service.vip for service in table.services))
@@ -106,6 +114,7 @@ def chain_names(table: SandboxTable, path: ReturnPath | None) -> tuple[str, ...]
         "out",
         "in",
         *(_RETURN_CHAINS if path else ()),
+        *(ISOLATION_CHAINS if table.ingress_peers else ()),
         *(chain_of(service.vip) for service in table.services),
     )
 
@@ -136,7 +145,7 @@ def render_diff(
 ) -> str:
     """Render an incremental update from `known` (services by VIP, None if unknown) to `table`.
 
-    With `rewrite_returns`, the return path rules are also rewritten or removed.
+    With `rewrite_returns`, the return path and isolation rules are also rewritten or removed.
     """
     desired = {service.vip: service for service in table.services}
     removed = [vip for vip in known if vip not in desired]
@@ -149,6 +158,7 @@ def render_diff(
     lines += _elements("add", (vip for vip in desired if vip not in known))
     if rewrite_returns:
         lines += return_rules(table, path) if path else remove_return_rules()
+        lines += isolation_rules(table, path)
     return "\n".join(lines) + "\n"
 
 
@@ -234,17 +244,49 @@ def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
             f"rt ip6 nexthop {path.fallback_gateway6}"
         )
         rules.append(("back_only", f"{new_outbound} reject with icmpv6 no-route"))
-    return [
-        *(f"add chain {TABLE} {chain} {{ {hook} }}" for chain, hook in _RETURN_CHAINS.items()),
-        *(f"flush chain {TABLE} {chain}" for chain in _RETURN_CHAINS),
-        *(f"add rule {TABLE} {chain} {rule}" for chain, rule in rules),
-    ]
+    return _fill_chains(_RETURN_CHAINS, rules)
 
 
 def remove_return_rules() -> list[str]:
     """Return commands that remove the return path chains."""
-    lines = []
-    for chain, hook in _RETURN_CHAINS.items():
-        lines += [f"add chain {TABLE} {chain} {{ {hook} }}", f"flush chain {TABLE} {chain}",
-                  f"delete chain {TABLE} {chain}"]  # fmt: skip
-    return lines
+    return _remove_chains(_RETURN_CHAINS)
+
+
+def isolation_rules(table: SandboxTable, path: ReturnPath | None) -> list[str]:
+    """Return commands that let only nodes open connections on the ingress network, or that remove the rules.
+
+    The mesh keeps the client's address, so a node is known by its MAC. ICMP passes, for neighbour discovery,
+    path MTU discovery and `net doctor`. Conntrack calls an open TCP connection new when it picks it up again,
+    so for TCP the flags decide. It also calls a datagram new that replies to a node's own address, since that
+    has the ingress address as its source. Those pass, because nodes listen only on TCP there.
+    """
+    if not table.ingress_peers:
+        return _remove_chains(ISOLATION_CHAINS)
+    link = validated(path.link, LINK_RE) if path else INGRESS_LINK
+    nodes = ", ".join(validated(mac, MAC_RE) for mac in table.ingress_peers)
+    rules = [
+        *((chain, "meta l4proto { icmp, ipv6-icmp } accept") for chain in ISOLATION_CHAINS),
+        ("isolate_in", f'iifname "{link}" ether saddr != {{ {nodes} }} drop'),
+        ("isolate_out", f'oifname "{link}" tcp flags syn / syn,ack reject with tcp reset'),
+    ]
+    for family, addresses in (
+        ("ip", [validated(item.address) for item in table.returns]),
+        ("ip6", [validated(item.address6) for item in table.returns if item.address6]),
+    ):
+        if addresses:
+            rules.append(("isolate_out", f"{family} daddr {{ {', '.join(addresses)} }} accept"))
+    rules.append(("isolate_out", f'oifname "{link}" meta l4proto != tcp ct state new reject'))
+    return _fill_chains(ISOLATION_CHAINS, rules)
+
+
+def _fill_chains(hooks: Mapping[str, str], rules: Iterable[tuple[str, str]]) -> list[str]:
+    return [
+        *(f"add chain {TABLE} {chain} {{ {hook} }}" for chain, hook in hooks.items()),
+        *(f"flush chain {TABLE} {chain}" for chain in hooks),
+        *(f"add rule {TABLE} {chain} {rule}" for chain, rule in rules),
+    ]
+
+
+def _remove_chains(hooks: Mapping[str, str]) -> list[str]:
+    """The chains are added first, because deleting one that does not exist would fail."""
+    return [*_fill_chains(hooks, ()), *(f"delete chain {TABLE} {chain}" for chain in hooks)]

@@ -56,11 +56,11 @@ class RuleManager:
         self._drift.confirm_repaired(path)
 
     async def preprogram(self, path: str, table: SandboxTable) -> None:
-        """Program the VIPs in a sandbox that the Engine is still setting up and may yet change."""
+        """Program the VIPs and isolation in a sandbox that the Engine is still setting up."""
         # The link for routing mesh replies does not exist yet, so return routes are added after the start.
-        table = SandboxTable(services=table.services)
+        table = SandboxTable(services=table.services, ingress_peers=table.ingress_peers)
         current = self.tables().get(path)
-        if current is not None and current.services == table.services:
+        if current and (current.services, current.ingress_peers) == (table.services, table.ingress_peers):
             return
         try:
             await self.program_balancer(path, table, current)

@@ -17,6 +17,7 @@ from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.network.diagnostics import KIND_ORDER
+from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion
 from swarmpy.plan.volumes.affinity import affinity_of
 
@@ -92,6 +93,7 @@ class ExtensionsApi:
             "tasks": len(state.tasks),
             "tasks_running": sum(task.status.state == TaskState.RUNNING for task in state.tasks),
             "volume_affinity": affinity_of(state, None),
+            "ingress_isolation": is_ingress_isolated(state),
         }
         return render.json_response(result)
 

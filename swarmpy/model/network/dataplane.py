@@ -121,13 +121,15 @@ class SandboxTable:
     """Desired load balancer state of a container's namespace.
 
     `ingress_address` and `ingress_address6` are the container's addresses on the ingress network ("" if
-    none). Return routes use the interface that has `ingress_address`.
+    none). Return routes use the interface that has `ingress_address`. `ingress_peers`, if there are any, are
+    the MAC addresses of the nodes: only they may open connections on the ingress network.
     """
 
     services: tuple[VirtualService, ...] = ()
     ingress_address: str = ""
     returns: tuple[Return, ...] = ()
     ingress_address6: str = ""
+    ingress_peers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,6 +147,8 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Number of the key used for sending."""
     routing: RouteSettings | None = None
     """Set on the ingress network while any service has a route."""
+    isolated: bool = False
+    """Whether only `nodes` may open connections, and DNS has none of its names. Ingress network only."""
 
 
 class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
@@ -204,7 +206,8 @@ def digest(table: NetworkTable) -> str:
 def before_full_routes(table: NetworkTable) -> NetworkTable:
     """Return what a node with 0.3.0 keeps of `table`."""
     replace = msgspec.structs.replace
-    return replace(table, services=tuple(replace(one, full_routes="") for one in table.services))
+    services = tuple(replace(one, full_routes="") for one in table.services)
+    return replace(table, services=services, isolated=False)
 
 
 def before_routes(table: NetworkTable) -> NetworkTable:

@@ -17,6 +17,7 @@ from swarmpy.plan.admission import limits, network
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.disks import settings as disks
+from swarmpy.plan.network import isolation
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
@@ -64,7 +65,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Chan
         node = with_tunnel(state, command.cluster.wireguard, node)
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
-    created = disks.admit(state, command.cluster)
+    created = isolation.admit(state, disks.admit(state, command.cluster))
     return [Put(item, cause) for item in (created, node, ingress)], Result(id=command.node_id)
 
 
@@ -125,7 +126,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list
         updated = replace(updated, feature_level=features.AUTO_AFFINITY.level)
     if history.check_limit(updated.view.labels) and features.require(state, [features.RELEASES]):
         updated = replace(updated, feature_level=features.RELEASES.level)
-    updated = disks.admit(state, updated)
+    updated = isolation.admit(state, disks.admit(state, updated))
     updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
         updated = ca_rotation.start(state, updated, command.root_rotation)

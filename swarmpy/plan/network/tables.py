@@ -25,6 +25,7 @@ from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
+from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -77,6 +78,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         nodes=ingress,
         keys=ring.keys,
         sending=ring.primary_key_number,
+        isolated=spec.ingress and is_ingress_isolated(state),
     )
     if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
         from swarmpy.plan.routes.tables import with_routes
@@ -198,13 +200,16 @@ def _build_endpoints(
         ready = task.id in serving or task.id in canaries
         # All tasks may have the same configured hostname, by which clients would then reach the canary.
         unnamed = task.is_canary and task.id not in serving and task.view.container.hostname
+        hostname = "" if unnamed else _task_hostname(state, task, node)
+        if network.view.ingress and "." in hostname:  # nodes from before 0.4.0 would serve it to every stack
+            hostname = ""
         endpoints.append(
             Endpoint(
                 id=task.id,
                 name=task.name,
                 service_id=task.service_id,
                 node_id=task.node_id,
-                hostname="" if unnamed else _task_hostname(state, task, node),
+                hostname=hostname,
                 slot=str(task.slot or task.node_id),
                 vtep=node.vtep,
                 mac=derive_mac(task.id, network.id),

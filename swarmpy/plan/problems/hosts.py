@@ -13,7 +13,7 @@ from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.snapshot import ClusterState
 
 MAX_SKEW, CRITICAL_SKEW = 2 * SECOND, 5 * MINUTE
-CLUSTER_CHECKS = frozenset({"quorum"})
+CLUSTER_CHECKS = frozenset({"ingress", "quorum"})
 """The checks of a manager's `doctor` that the cluster's report makes itself."""
 
 

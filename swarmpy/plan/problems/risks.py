@@ -8,6 +8,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.disks import logs
 from swarmpy.plan.disks.settings import threshold
+from swarmpy.plan.network.isolation import is_ingress_isolated
+from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.problems.registry import Source
@@ -128,6 +130,14 @@ def unlimited_logs(facts: Facts) -> Iterator[Problem]:
             yield _of_service("logs", service, "Unlimited logs", detail, logs.remedy(facts.state, service))
 
 
+def open_ingress(facts: Facts) -> Iterator[Problem]:
+    """Yield a risk if the ingress network is in use and not isolated."""
+    if cluster_wide_networks(facts.state) and not is_ingress_isolated(facts.state):
+        detail = "tasks with a published port or a route can reach each other's unpublished ports"
+        fix = "run 'swarmpy swarm update --ingress-isolation on'; services that do so need an overlay network"
+        yield _of_cluster("ingress", "warning", "Ingress network not isolated", detail, fix)
+
+
 def no_cleanup(facts: Facts) -> Iterator[Problem]:
     """Yield a note if the nodes keep every image."""
     if not threshold(facts.state):
@@ -149,6 +159,7 @@ RISKS: tuple[Source, ...] = (
     unsafe_affinity,
     unsaved_volumes,
     unlimited_logs,
+    open_ingress,
     no_cleanup,
     no_receiver,
 )

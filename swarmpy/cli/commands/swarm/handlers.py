@@ -17,6 +17,7 @@ from swarmpy.client.api import Client, is_remote, is_tcp
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
+from swarmpy.model.labels.ingress import ISOLATION_LABEL
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
@@ -63,6 +64,11 @@ def report_interrupted(action: str) -> int:
     return EXIT_INTERRUPTED
 
 
+def _apply_isolation(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    if parsed.has("ingress-isolation"):
+        ensure_section(spec, "Labels")[ISOLATION_LABEL] = parsed.get_str("ingress-isolation")
+
+
 def init(parsed: ParsedArgs) -> int:
     """Create a cluster."""
     availability = _availability(parsed)
@@ -71,6 +77,7 @@ def init(parsed: ParsedArgs) -> int:
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)
     apply_disk_settings(spec, parsed)
+    _apply_isolation(spec, parsed)
     if parsed.has("autolock"):
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
@@ -241,6 +248,7 @@ def update(parsed: ParsedArgs) -> int:
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
     apply_disk_settings(spec, parsed)
+    _apply_isolation(spec, parsed)
     apply_route_settings(spec, parsed)
     if parsed.has("release-history-limit"):
         ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])

@@ -7,6 +7,9 @@ As in Docker:
 - A container name or hostname resolves to the container.
 - `NAME.NETWORK` resolves NAME in that network.
 
+The ingress network joins unrelated stacks, so it has no names. Unless it is isolated, it still has those
+without a dot, which cannot pass for a domain.
+
 As an extension, `SLOT.SERVICE` resolves to the task in that slot. Unknown names are forwarded upstream,
 unless all of the client's networks are internal.
 """
@@ -189,7 +192,7 @@ class Resolver:
 
     def _reverse(self, zones: list[_Zone], name: str, client: Endpoint | None) -> DnsAnswer:
         address = _parse_reverse_name(name)
-        for zone in zones:
+        for zone in (zone for zone in zones if not zone.table.isolated):
             endpoint = zone.clients.get(address)
             if endpoint is not None:
                 return DnsAnswer(name=f"{endpoint.name}.{zone.table.name}", ttl=TTL)
@@ -205,6 +208,7 @@ def _search(zones: list[_Zone], name: str) -> list[str] | None:
     Services on any network take precedence over containers, whose names are chosen by the user who runs them.
     The ingress network is searched last.
     """
+    zones = [zone for zone in zones if not zone.table.ingress or not (zone.table.isolated or "." in name)]
     for ingress in (False, True):
         for find in (_Zone.find_service, _Zone.find_container):
             for zone in zones:

@@ -215,6 +215,7 @@ class SandboxTables:
             return None
         address = address6 = ""
         returns: tuple[Return, ...] = ()
+        peers: tuple[str, ...] = ()
         for table, endpoint in attachments:
             if table.ingress:
                 address, address6 = (
@@ -222,8 +223,9 @@ class SandboxTables:
                     _first_address(6, endpoint.addresses),
                 )
                 returns = self._cached_return_routes(table, ipv6=bool(address6))
+                peers = tuple(item.mac for item in returns) if table.isolated else ()
         return SandboxTable(
-            self._cached_services([table for table, _ in attachments]), address, returns, address6
+            self._cached_services([table for table, _ in attachments]), address, returns, address6, peers
         )
 
     def suffices(self, current: SandboxTable, desired: SandboxTable) -> bool:
