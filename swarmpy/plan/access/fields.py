@@ -22,6 +22,7 @@ from swarmpy.model.labels import dependencies, devices, snapshots
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
+from swarmpy.plan.access.names import contested
 from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
 from swarmpy.plan.agent.tasks import api_socket
 from swarmpy.plan.autoscale.policy import policy_of
@@ -47,6 +48,8 @@ FILE_LOG_OPTIONS = frozenset(
     {"compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "max-file", "max-size"}
     | {"mode", "tag"}
 )
+ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
+FREE_ENDPOINT_OPTIONS = frozenset({"com.docker.network.endpoint.ifname"})
 PROXY_LABELS = ("traefik.", "caddy")
 """Prefixes of the labels from which other programs take host names."""
 _TMPFS_OPTION = re.compile(
@@ -227,7 +230,8 @@ def bind_grant(spec: container.ContainerSpec, mount: container.Mount) -> Grant:
         )
     if "{{" in mount.source or ".." in mount.source.split("/"):  # either may lead anywhere
         return Grant("privileged")
-    return Grant("bind-ro" if mount.read_only else "bind", posixpath.normpath("/" + mount.source.lstrip("/")))
+    writes = not mount.read_only or (mount.bind_options and mount.bind_options.create_mountpoint)
+    return Grant("bind" if writes else "bind-ro", posixpath.normpath("/" + mount.source.lstrip("/")))
 
 
 def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant]:
@@ -306,25 +310,19 @@ def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate)
         if not (stack_of(found) == owner.stack if found else owner.owns_name(attachment.target)):
             yield Grant("network", found.name if found else attachment.target)
         if found is not None:
-            yield from _claimed_names(subject, found.id, attachment)
+            yield from (Grant("alias", name) for name in contested(owner, subject.spec, found, attachment))
 
 
-def _claimed_names(subject: Subject, network_id: str, attachment: task.NetworkAttachment) -> Iterator[Grant]:
-    """On a shared network, a name that is another stack's or looks like a domain would divert its clients."""
-    taken = {
-        name.lower()
-        for item in subject.owner.other_services
-        for spec in specs_of(item)
-        for other in spec.task_template.networks
-        if other.target == network_id
-        for name in (spec.name, *other.aliases)
-    }
-    hostname = name_pattern(subject.spec.task_template.container.hostname, subject.spec.name)
-    names = (*attachment.aliases, "*" if hostname is None else hostname)
-    others = {item.name.lower() for item in subject.owner.other_services} if taken else set()
-    for name in names if taken else ():
-        if name.lower() in taken | others or "." in name or (name == "*" and hostname is None):
-            yield Grant("alias", name)
+def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> Iterator[Grant | Need]:
+    """The Engine reads some of these options itself, and gives all of them to the network's driver."""
+    state = subject.owner.state
+    found = state.networks.get(attachment.target) or state.network_named(attachment.target)
+    for key, value in attachment.driver_opts.items():
+        if key == ENDPOINT_SYSCTLS:
+            for name, _, text in (entry.partition("=") for entry in value.split(",")):
+                yield Need("", Grant("sysctl", name), text)
+        elif key not in FREE_ENDPOINT_OPTIONS:
+            yield Grant("network-driver", (found.view.driver if found else "") or "overlay")
 
 
 def _constraints(subject: Subject, placement: task.Placement) -> Iterable[Grant]:
@@ -396,7 +394,7 @@ FIELDS: dict[type[base.Spec], dict[str, Rule]] = {
     task.Preference: _rules("spread"),
     task.Spread: _rules("spread_descriptor"),
     task.Platform: _rules("architecture os"),
-    task.NetworkAttachment: _rules("target aliases driver_opts"),
+    task.NetworkAttachment: _rules("target aliases", driver_opts=_endpoint_options),
     container.LogDriver: _rules("name options"),
     container.ContainerSpec: _rules(
         "command args hostname env dir user groups tty open_stdin read_only stop_signal stop_grace_period "

@@ -219,6 +219,11 @@ async def test_names_on_a_shared_network(team: Team) -> None:
         refused(await create(team.ci, "shop_web", attached(name)), f"alias={name}")
     refused(await create(team.ci, "shop_web", attached(), container(Hostname="db")), "alias=db")
     accepted(await create(team.ci, "shop_web", attached("web")))
+    accepted(await create(team.admin, "billing_queue", attached(), container(Hostname="mq-{{.Task.Slot}}")))
+    refused(await create(team.ci, "shop_new", attached("mq-7")), "alias=mq-7")
+    refused(
+        await create(team.ci, "shop_new", attached(), container(Hostname="mq-1{{.Task.Slot}}")), "alias=mq-1*"
+    )
 
 
 async def test_a_wildcard_does_not_cover_the_host_of_another_stack(team: Team) -> None:

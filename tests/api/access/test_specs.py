@@ -22,6 +22,11 @@ def task(**fields: Any) -> dict[str, Any]:
     return {"TaskTemplate": fields}
 
 
+def endpoint_options(**options: str) -> dict[str, Any]:
+    named = {f"com.docker.network.endpoint.{key}": value for key, value in {"ifname": "a", **options}.items()}
+    return task(Networks=[{"Target": "shop_net", "DriverOpts": named}])
+
+
 def label(key: str, value: str) -> dict[str, Any]:
     return {"Labels": {key: value}}
 
@@ -35,6 +40,9 @@ ROUTES = "io.swarmpy.routes"
 ROWS: list[tuple[dict[str, Any], str, str]] = [
     (mount(Type="bind", Source="/srv/x"), "Mounts", "bind=/srv/x"),
     (mount(Type="bind", Source="//srv/./x/", ReadOnly=True), "Mounts", "bind-ro=/srv/x"),
+    (mount(Type="bind", Source="/srv/y", ReadOnly=True, BindOptions={"CreateMountpoint": True}), "Mounts", "bind=/srv/y"),
+    (endpoint_options(sysctls="net.ipv4.conf.IFNAME.forwarding=1"), "DriverOpts", "sysctl=net.ipv4.conf.IFNAME.forwarding"),
+    (endpoint_options(macaddress="02:00:00:00:00:01"), "DriverOpts", "network-driver=overlay"),
     (mount(Type="bind", Source="/srv/x/../y"), "Mounts", "privileged"),
     (volume("shop_v", Options={"o": "bind", "device": "/", "type": "none"}), "Mounts", "volume-driver=local"),
     (volume("", Options={"type": "nfs", "device": ":/x"}), "Mounts", "volume-driver=local"),
