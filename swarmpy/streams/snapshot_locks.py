@@ -29,8 +29,8 @@ async def clear_locks(
     abandoned: list[Lock] = []
 
     async def ask(node: Node) -> str:
-        own = tuple(lock for lock in locks if lock.node_id == node.id)
-        params = msgspec.to_builtins(ss.LockParams(locks=own))
+        own = [lock for lock in locks if lock.node_id == node.id]
+        params = {"locks": msgspec.to_builtins(own)}
         async with asyncio.timeout(ANSWER_TIMEOUT), open_stream(node, ss.LOCKS, params) as stream:
             ended = msgspec.convert((await stream.recv()).get("end"), list[Lock])
         abandoned.extend(lock for lock in own if lock in ended)

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, Unavailable
-from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
+from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, Lock, tags_of
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
@@ -77,7 +77,7 @@ class SnapshotStreams:
         return await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
 
     async def _locks(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
-        locks = msgspec.convert(body, ss.LockParams).locks
+        locks = msgspec.convert(body.get("locks"), list[Lock])
         return [lock for lock in locks if await self._restic.has_ended(lock)]
 
     async def _clean(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:

@@ -6,7 +6,7 @@
 | `SAVE` | `SaveParams` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; |
 | | | < `end` with an `Outcome` for each volume |
 | `CLEAN` | `CleanParams` | < `end` |
-| `LOCKS` | `LockParams` | < `end` with the locks whose process has ended |
+| `LOCKS` | `locks`, of `Lock` | < `end` with the locks whose process has ended |
 
 During a `SAVE`, the agent also sends `progress` at any time. It stops as soon as the stream ends.
 """
@@ -16,7 +16,6 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import Lock
 
 PROBE, SAVE, CLEAN, LOCKS = KINDS = ("snapshot.probe", "snapshot.save", "snapshot.clean", "snapshot.locks")
 FREEZE, UNCHANGED, COMMAND, EXCLUDED = "freeze", "unchanged", "command", "excluded"
@@ -73,9 +72,3 @@ class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
     """Removes the local copies of all volumes but `keep`."""
 
     keep: tuple[str, ...] = ()
-
-
-class LockParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Asks about the processes that made these locks."""
-
-    locks: tuple[Lock, ...] = ()
