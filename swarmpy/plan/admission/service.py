@@ -46,6 +46,7 @@ from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
+from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -225,7 +226,7 @@ def apply_update(
         previous_spec=previous[0],
         previous_spec_version=previous[1],
         previous_auth=previous[2],
-        update=_kept_pause(service, text),
+        update=service.update if _continues_update(service, changed=changed) else _kept_pause(service, text),
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
     stale = command.version != service.version
@@ -247,6 +248,13 @@ def _keeps_rollback_target(state: ClusterState, service: Service, *, changed: bo
         and task.spec_version <= service.previous_spec_version
         for task in state.tasks_of(service.id)
     )
+
+
+def _continues_update(service: Service, *, changed: bool) -> bool:
+    """Return whether a routed service's update keeps its status, as when it is scaled. Swarm clears that, and
+    then takes no failure action for the slots that are already in flight.
+    """
+    return not changed and bool(service.view.routes) and is_updating(service)
 
 
 def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:

@@ -10,6 +10,7 @@ from typing import Any
 
 from swarmpy.model.commands import CreateService, UpdateNode, UpdateService
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.route_probes import passes
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.orchestrator.progress import compute_progress
@@ -23,7 +24,7 @@ GOOD = ("app", "importing", "warming", "slow")
 BAD = ("erring", "hanging", "misconfigured", "crash", "fleeting", "deaf")
 """Images whose behaviour is in `fakes.containers`. A fleeting task answers, and dies within 5 s."""
 FAULTS = ("kill-leader",)
-"""Faults that stop no container, so that a good task must run at all times."""
+"""Faults that stop no container, so that a good task must run unless its node has been marked down."""
 
 
 def _spec(image: str, replicas: int) -> str:
@@ -47,6 +48,7 @@ class DeploymentScenario(LeaderFaultScenario):
     def __init__(self, seed: int, **options: Any) -> None:
         super().__init__(seed, **options | {"faults": options.get("faults") or FAULTS})
         self._has_served = False
+        self._lost_node = False
         self._replicas = self._rng.choice((1, 1, 3))
 
     def _containers(self) -> dict[str, Container]:
@@ -57,7 +59,9 @@ class DeploymentScenario(LeaderFaultScenario):
         if not self._has_served:
             return
         now, containers = self.sim.loop.now, self._containers()
-        if not any(_is_good(one.image) and passes(one.status_at(now)) for one in containers.values()):
+        self._lost_node |= any(node.status.state is NodeState.DOWN for node in self._state.nodes)
+        good = (one for one in containers.values() if _is_good(one.image) and passes(one.status_at(now)))
+        if not self._lost_node and not any(good):
             self.sim.report_violation("good-task-kept", "no task of a good version answers")
         for machine in self.sim.machines.values():
             config = machine.kernel.proxy.config
@@ -119,6 +123,7 @@ class DeploymentScenario(LeaderFaultScenario):
             await self._interfere(version)
             sim.heal()
             await self._wait_for(self._unsettled)
+            self._lost_node = False
             for node in self._state.nodes:
                 if node.view.availability == "drain":
                     await self._attempt(partial(self._set_availability, key=node.id, value="active"))

@@ -271,3 +271,14 @@ def test_a_replacement_that_dies_after_its_start_leaves_the_drained_task_serving
     assert "its replacement failed" in departure.error
     site.advance(15)
     assert len(site.live("web")) == 2
+
+
+def test_scaling_during_an_update_does_not_end_its_checks():
+    site = Site()
+    site.release("app:2")
+    first = site.newest()
+    site.replicas = 3
+    site.release("app:2")
+    assert site.demand() == PASS
+    site.crash(first)
+    assert site.service.update.state == "rollback_started"
