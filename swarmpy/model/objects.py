@@ -1000,6 +1000,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """For an old copy, the cluster time (ns) until which it was the current one; 0 if that is unknown."""
     earlier_nodes: tuple[str, ...] = ()
     """The IDs of the last nodes that had its data before a move or a restore."""
+    dismissed: bool = False
+    """Whether a user has chosen another copy since a slot last left this one."""
 
 
 class Blob(StrictStruct, frozen=True, gc=False):

@@ -21,6 +21,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan import features
 from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.volumes.affinity import shared_by
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.moves import services_needing
@@ -124,14 +125,17 @@ class VolumeOperations:
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
 
     async def use(self, name: str, node: Node) -> None:
-        """Make the node's copy the current one. The first slots that use another copy restart on it."""
+        """Make the node's copy the current one. The first slots that use another copy restart on it, and
+        all slots if the volume is shared.
+        """
         await catalog.fetch(self._control, node, name)
         state = await self._control.read_state()
         if any(map(is_moving, state.volumes_named(name))):
             raise FailedPrecondition(f"volume {name} is being moved: try again when that has finished")
         copies = [item for item in state.volumes_named(name) if item.users]
         first = [item for item in copies if any(user.slot == 1 for user in item.users)]
-        current = (state.nodes.get(item.node_id) for item in first or copies)
+        stopping = first if first and name not in shared_by(state.services) else copies
+        current = (state.nodes.get(item.node_id) for item in stopping)
         others = [item for item in current if item is not None and is_reachable(item) and item.id != node.id]
         async with self._lease((name,), others, "a change to another copy").held():
             await self._control.submit(RecordVolume(name=name, node_id=node.id))

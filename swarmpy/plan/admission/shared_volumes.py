@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
+from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.objects import Service, SharedVolume
 from swarmpy.plan import features
 from swarmpy.plan.volumes import inference
-from swarmpy.plan.volumes.affinity import affinity_of, owners, protects_data, shared_by, stays_local
+from swarmpy.plan.volumes.affinity import affinity_of, protects_data, stays_local
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
@@ -56,17 +56,12 @@ def _effects(state: ClusterState, new: Service) -> dict[str, Service]:
     return {service.id: service for service in services}
 
 
-def _written(state: ClusterState, service: Service) -> set[str]:
-    volumes = inference.common_volumes(state, service).items()
-    return {name for name, volume in volumes if volume.writable and stays_local(state, volume)}
-
-
 def _new_names(state: ClusterState, old: Service | None, new: Service) -> set[str]:
     """Return the volumes for which the service counts as new. Those of a single writer never do."""
-    names = _written(state, new)
+    names = inference.written_volumes(state, new)
     if old is None or not protects_data(state, old) or not (old.view.routes or inference.stays_at_one(old)):
         return names
-    return names - {name for name in _written(state, old) if state.volumes_named(name)}
+    return names - {name for name in inference.written_volumes(state, old) if state.volumes_named(name)}
 
 
 def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
@@ -81,11 +76,10 @@ def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> 
             if item.reason != "label" and (before is None or item.name not in before.shared_names):
                 yield _announcement(planned, service, item)
     yield from _obstacles(state, new)
-    known = _separate(state, old) if old is not None else set()
-    if (
-        old is None or not inference.stays_at_one(old) or not protects_data(state, old)
-    ):  # else single_writer's
-        yield from (separate_copies(name) for name in sorted(_separate(planned, new) - known))
+    if old is not None and inference.stays_at_one(old) and protects_data(state, old):
+        return  # single_writer.py refuses that, or warns
+    known = inference.separate_volumes(state, old) if old is not None else set()
+    yield from map(separate_copies, sorted(inference.separate_volumes(planned, new) - known))
 
 
 def _announcement(state: ClusterState, service: Service, item: SharedVolume) -> str:
@@ -116,19 +110,6 @@ def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
             f"only {limit} of {new.view.replicas} replicas can run, because all belong on the node of the "
             f"shared volume {listed(names)}: remove the limit of replicas per node"
         )
-
-
-def _separate(state: ClusterState, service: Service) -> set[str]:
-    """Return the volumes of which each node gets its own copy, although no setting asks for that."""
-    spec, strength = service.view, affinity_of(state, service)
-    is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
-    if not is_default or spec.mode.api_name != "replicated" or inference.stays_at_one(service):
-        return set()
-    if inference.spreads_on_purpose(service) and not spec.routes:
-        return set()
-    mounted = inference.common_volumes(state, service)
-    alone = _written(state, service) - service.shared_names - shared_by(state.services).keys()
-    return {name for name in alone if not owners(state, service, mounted[name])}
 
 
 def separate_copies(name: str) -> str:

@@ -13,6 +13,7 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
+from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume_moves import MAX_TEXT
 from swarmpy.plan.nodes.status import is_active, is_reachable
@@ -152,7 +153,7 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     if old.id != new.id:
         left = replace(
             old, users=(), left_by=tuple(sorted({*old.left_by, *old.users})), unclaimed=False, found=False,
-            restored_from=0, restore=None,
+            restored_from=0, restore=None, dismissed=features.is_in_use(state, features.VOLUME_CHOICES),
         )  # fmt: skip
         left = as_old_copy(state, left) if old.users else left
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))

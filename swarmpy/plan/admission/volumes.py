@@ -23,11 +23,12 @@ from swarmpy.model.commands import (
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import features
 from swarmpy.plan.admission import volume_moves, volume_restores
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import survey
-from swarmpy.plan.volumes.affinity import has_one_replica
+from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
 from swarmpy.plan.volumes.holds import end_hold
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
@@ -135,29 +136,38 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
 
 
 def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
-    """An import restores a backup, so it takes over one idle slot of each service from the other copies.
-    Those may have newer data, so they count as left behind.
+    """An import restores a backup, so it takes over idle slots from the other copies. Those may have newer
+    data, so they count as left behind.
     """
     require_node(state, command.node_id)
     volume = state.volume_on(command.name, command.node_id) or new_volume(
         state, command.name, command.node_id
     )
-    users = {user.service: user for user in volume.users if not _was_scaled_away(state, user)}
+    users = {user for user in volume.users if not _was_scaled_away(state, user)}
     cause = f"volume {volume.name} was imported on node {volume.node_name}"
     changes: list[Change] = []
     copies = state.volumes_named(command.name) if is_local(volume) else []
     for other in sorted(copies, key=lambda item: min((user.slot for user in item.users), default=0)):
         if other.id == volume.id:
             continue
-        taken = [user for user in _idle_users(state, other) if users.setdefault(user.service, user) is user]
-        if taken or other.unclaimed or other.found or other.restored_from:
-            rest = tuple(user for user in other.users if user not in taken)
-            left_by = tuple(sorted({*other.left_by, *taken}))
-            former = replace(
-                other, users=rest, left_by=left_by, unclaimed=False, found=False, restored_from=0
-            )
-            changes.append(Put(as_old_copy(state, former) if taken else former, cause))
-    claimed = tuple(sorted({*volume.users, *users.values()}))
+        taken = _taken_over(state, other, {user.service for user in users})
+        users |= taken
+        leaving = taken | {user for user in _idle_users(state, other) if _was_scaled_away(state, user)}
+        rest = tuple(user for user in other.users if user not in leaving)
+        left_by = tuple(sorted({*other.left_by, *leaving}))
+        dismissed = bool(left_by) and features.is_in_use(state, features.VOLUME_CHOICES)
+        former = replace(
+            other,
+            users=rest,
+            left_by=left_by,
+            dismissed=dismissed,
+            unclaimed=False,
+            found=False,
+            restored_from=0,
+        )
+        if former != other:
+            changes.append(Put(as_old_copy(state, former) if leaving else former, cause))
+    claimed = tuple(sorted({*volume.users, *users}))
     imported = replace(
         volume,
         users=claimed,
@@ -172,6 +182,18 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         used_until=0,
     )
     return [Put(imported, cause), *changes]
+
+
+def _taken_over(state: ClusterState, copy: Volume, served: set[str]) -> set[VolumeUser]:
+    """Return the slots that leave `copy` for an imported one: one of each service that is not `served` there
+    yet. Those of a shared volume go together or not at all, and so do a removed service's.
+    """
+    idle = _idle_users(state, copy)
+    if copy.name in shared_by(state.services):
+        return set(idle) if len(idle) == sum(bool(user.slot) for user in copy.users) else set()
+    first = {user.service: user for user in reversed(idle) if user.service not in served}
+    removed = {name for name in first if state.service_named(name) is None}
+    return {*first.values(), *(user for user in idle if user.service in removed)}
 
 
 def _was_scaled_away(state: ClusterState, user: VolumeUser) -> bool:

@@ -26,7 +26,10 @@ def obstacle(state: ClusterState, service: Service) -> str:
     if any(network.target == "host" for network in spec.task_template.networks):
         return "it is on the host network, where its traffic cannot be split"
     if names := _single_writer_volumes(state, service):
-        return f"only one task may write to volume {min(names)}, and a canary is an extra task"
+        return (
+            f"only one task may write to volume {min(names)}, and a canary is an extra task (the volume "
+            "affinity shared allows that)"
+        )
     return ""
 
 

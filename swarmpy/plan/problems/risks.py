@@ -17,9 +17,13 @@ from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.snapshots.schedule import settings_of
 from swarmpy.plan.snapshots.selection import excluded_by_mounts
 from swarmpy.plan.snapshots.status import protections
-from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data
+from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
+from swarmpy.plan.volumes.divergence import Divergence, divergences
+from swarmpy.plan.volumes.inference import common_volumes, separate_volumes, stays_at_one
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
+from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.snapshot import ClusterState
 
 MAX_MANUAL_AGE = 7 * DAY
 """How long a snapshot is recent if there is no schedule to judge it by."""
@@ -93,6 +97,52 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
             yield _of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
 
 
+def unshared_volumes(facts: Facts) -> Iterator[Problem]:
+    """Yield the routed services whose replicas see one directory only because they are on one node."""
+    state = facts.state
+    for service in (item for item in state.services if item.view.routes):
+        names = [name for name in separate_volumes(state, service) if len(current_copies(state, name)) == 1]
+        if names:
+            detail = f"a replica on another node would get an empty copy of {listed(names)}"
+            fix = f"run 'swarmpy service update --volume-affinity shared {service.name}'"
+            yield _of_service("volume-unshared", service, "Volume is not shared", detail, fix)
+
+
+def diverged_volumes(facts: Facts) -> Iterator[Problem]:
+    """Yield the volumes whose copies on several nodes have different data."""
+    for item in divergences(facts.state):
+        nodes = listed(node_name(facts.state, node_id) for node_id in item.node_ids)
+        services = listed(service.name for service in item.services)
+        stacks = {stack_of(service) for service in item.services}
+        yield Problem(
+            kind="volume-diverged",
+            subject=item.name,
+            name=item.name,
+            severity="warning",
+            label="Diverged copies",
+            detail=f"nodes {nodes} each have files of service {services} that the others may lack",
+            fix=_ways_to_choose(facts.state, item),
+            link="volumes",
+            stack=stacks.pop() if len(stacks) == 1 else "",
+        )
+
+
+def _ways_to_choose(state: ClusterState, item: Divergence) -> str:
+    choose = f"keep one copy with 'swarmpy volume use --node NODE {item.name}', which merges nothing"
+    replicated = [
+        service.name
+        for service in item.services
+        if not stays_at_one(service) and item.name in common_volumes(state, service)
+    ]
+    if not replicated or item.name in shared_by(state.services):
+        return choose
+    update = "swarmpy service update --volume-affinity"
+    return (
+        f"if the replicas can use one directory, run '{update} shared {replicated[0]}' and {choose}; if each "
+        f"needs its own, run '{update} required {replicated[0]}'"
+    )
+
+
 def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield the local volumes that have no recent snapshot, grouped by the reason."""
     state, reasons = facts.state, dict[str, list[str]]()
@@ -157,6 +207,8 @@ RISKS: tuple[Source, ...] = (
     mixed_versions,
     replicas_on_one_node,
     unsafe_affinity,
+    unshared_volumes,
+    diverged_volumes,
     unsaved_volumes,
     unlimited_logs,
     open_ingress,

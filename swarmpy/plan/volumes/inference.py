@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.volumes import AUTO, SHARED
+from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
 from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
 from swarmpy.plan import features
 from swarmpy.plan.autoscale.policy import policy_of
@@ -21,6 +21,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     has_one_replica,
+    owners,
     possible_sharers,
     shared_by,
     sharers,
@@ -91,6 +92,25 @@ def common_volumes(state: ClusterState, service: Service) -> dict[str, NamedVolu
     return {name: volume for name, volume in first.items() if name in second}
 
 
+def written_volumes(state: ClusterState, service: Service) -> set[str]:
+    """Return the names of the common volumes that are node-local and mounted read-write."""
+    volumes = common_volumes(state, service).items()
+    return {name for name, volume in volumes if volume.writable and stays_local(state, volume)}
+
+
+def separate_volumes(state: ClusterState, service: Service) -> set[str]:
+    """Return the volumes of which each node gets its own copy, although no setting asks for that."""
+    spec, strength = service.view, affinity_of(state, service)
+    is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
+    if not is_default or spec.mode.api_name != "replicated" or stays_at_one(service):
+        return set()
+    if spreads_on_purpose(service) and not spec.routes:
+        return set()
+    mounted = common_volumes(state, service)
+    alone = written_volumes(state, service) - service.shared_names - shared_by(state.services).keys()
+    return {name for name in alone if not owners(state, service, mounted[name])}
+
+
 def stays_at_one(service: Service) -> bool:
     """Return whether the service has at most one replica, and no autoscaling that could add one."""
     policy = policy_of(service.view)
@@ -112,7 +132,7 @@ def other_writers(state: ClusterState, service: Service, name: str) -> Iterator[
         if other.id == service.id or not volume.writable or other.view.is_job or not follows(state, other):
             continue
         is_twin = is_same_program(_sample(state, service, 1), _sample(state, other, 1))
-        if not is_twin and not spreads_on_purpose(other) and _can_meet(state, service, other):
+        if not is_twin and not spreads_on_purpose(other) and can_meet(state, service, other):
             yield other
 
 
@@ -146,8 +166,8 @@ def _is_inferred(state: ClusterState, service: Service, volume: NamedVolume, *, 
     return is_wanted and not _is_split(state, service, volume.name)
 
 
-def _can_meet(state: ClusterState, service: Service, other: Service) -> bool:
-    """Constraints that have no node in common ask for separate volumes."""
+def can_meet(state: ClusterState, service: Service, other: Service) -> bool:
+    """Return whether a node meets the constraints of both. Otherwise they ask for separate volumes."""
     expressions = (
         *service.view.task_template.placement.constraints,
         *other.view.task_template.placement.constraints,

@@ -109,7 +109,7 @@ class _Recorder:
                 volume = self._claim(task, volume, old_copy=old_copy)
                 volume = _note_single_writer(state, task, volume) if requested.writable else volume
             elif is_local(volume) and user not in volume.users:
-                volume = replace(volume, left_by=_with(volume.left_by, user))
+                volume = replace(volume, left_by=_with(volume.left_by, user), dismissed=False)
             self.changed[volume.id] = volume
 
     def _is_superseded(self, task: Task, name: str) -> bool:
@@ -151,6 +151,7 @@ class _Recorder:
                     other,
                     users=tuple(item for item in other.users if item not in leaving),
                     left_by=tuple(sorted({*other.left_by, *leaving})),
+                    dismissed=False,
                 )
                 self.changed[key] = as_old_copy(self._state, left)
                 volume = replace(volume, users=tuple(sorted({*volume.users, *leaving} - {user})))

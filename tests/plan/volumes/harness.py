@@ -174,6 +174,17 @@ class SharingHarness(VolumeHarness):
         self.submit(c.UpdateService(service=old.id, version=old.version, spec=old.spec, rollback="previous"))
         self.settle()
 
+    def use(self, node: str, name: str = "media") -> None:
+        """Choose a copy as `volume use` does."""
+        others = [item.node_name for item in self.state.volumes_named(name) if item.node_name != node]
+        for other in others:
+            self.hold(other, name)
+        self.run_agents()
+        self.submit(c.RecordVolume(name=name, node_id=f"node-{node}"))
+        for other in others:
+            self.release(other, name)
+        self.settle()
+
     def nodes_in_use(self) -> set[str]:
         """Return the nodes of the live tasks."""
         placed = (task for task in self.state.tasks if task.desired <= TaskState.RUNNING and task.node_id)
