@@ -236,7 +236,6 @@ class Agent:
             devices=self._devices, volumes=volumes, disks=self.disks,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
-        handlers[image_transfer.PREPARE] = self._worker.images.serve_prepare
         handlers |= self._report_handlers(bind_sources) | snapshot_handlers(volumes, live_volumes, restic)
         self._streams = StreamServer(transport, handlers | self._access_handlers(task_access))
         self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
@@ -410,10 +409,11 @@ class Agent:
         return TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id).handlers()
 
     def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
-        """Return the stream handlers for containers, requests, tunnel, volumes, disks and bind sources."""
+        """Return the stream handlers for containers, requests, tunnel, volumes, images, disks and binds."""
         engine, find = self._engine, self._worker.container_of
         handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
         handlers |= self._network.routes.handlers() | self._tunnel.handlers() | self._volumes.handlers()
+        handlers[image_transfer.PREPARE] = self._worker.images.serve_prepare
         handlers |= DiskStreams(self.disks, self._cluster_id).handlers() if self.disks else {}
         return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
 

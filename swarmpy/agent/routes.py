@@ -51,6 +51,10 @@ class RouteProxy:
         self.proxy: Proxy | None = None
         """None while the node has no routes."""
         self.problems: tuple[str, ...] = ()
+        self._error = ""
+        """Why the last pass failed."""
+        self._waiters: list[asyncio.Event] = []
+        """Set after the next pass."""
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
@@ -98,8 +102,11 @@ class RouteProxy:
             if self.proxy is None and self._table() is not None:
                 self.proxy = host.open()
             started = clock()
+            waiters, self._waiters = self._waiters, []
             if self.proxy is not None:
                 await self._reconcile(self.proxy)
+            for waiter in waiters:
+                waiter.set()
             if is_check:  # a pass with changes takes longer, and is followed by draining
                 self._throttle.record_run(started, clock())
             if self.proxy is not None and self._history.is_due(clock()):
@@ -129,8 +136,9 @@ class RouteProxy:
             elif self._source().complete:
                 await proxy.stop()
                 self.proxy, self._planned, self.problems = None, None, ()
-            self._interval = CHECK_INTERVAL
+            self._interval, self._error = CHECK_INTERVAL, ""
         except ProxyError as error:
+            self._error = str(error)
             self._interval = min(2 * self._interval, MAX_RETRY_INTERVAL)
             self._report(str(error))
             if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
@@ -176,8 +184,17 @@ class RouteProxy:
         """Return the handlers by stream kind."""
         return {
             traffic.READ: self._serve_totals,
+            traffic.PROXY_STATUS: self._serve_status,
             ACCESS_LOG: lambda channel, body: access_log.serve(self.proxy, channel, body),
         }
+
+    async def _serve_status(self, channel: Channel, _body: Body) -> None:
+        if self.proxy is not None:
+            self._waiters.append(passed := asyncio.Event())
+            self._wake.set()
+            await passed.wait()
+        is_running = self.proxy is not None and self.proxy.is_running()
+        await channel.send({"error": self._error or ("" if is_running else "its proxy is not running")})
 
     async def _serve_totals(self, channel: Channel, body: Body) -> None:
         wanted = msgspec.convert(body, traffic.Query).tasks

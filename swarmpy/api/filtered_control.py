@@ -14,7 +14,9 @@ from swarmpy.plan.access.view import View
 from swarmpy.ports import ControlPlane, ManagersView
 from swarmpy.state.snapshot import ClusterState
 
-PASSED_ON = frozenset({"logs", "managers", "network_sync_status", "open_stream", "submit"})
+PASSED_ON = frozenset(
+    {"applied_versions", "logs", "managers", "network_sync_status", "open_stream", "submit"}
+)
 """The methods that act only on what their caller has found in the state, or that the leader checks."""
 
 

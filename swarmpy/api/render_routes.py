@@ -6,6 +6,7 @@ from swarmpy.api import render
 from swarmpy.plan.routes.catalog import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.plan.routes.certificate_status import certificate_status
 from swarmpy.plan.routes.notes import serving_ports
+from swarmpy.plan.routes.outages import is_unserved
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -26,6 +27,7 @@ def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
             "serving": len(serving_ports(state, service, route)),
             "desired": render.service_status(state, service)["DesiredTasks"],
         },
+        "unserved": is_unserved(state, service, route),
         "certificate": {
             "tls": route.tls_text,
             "state": status.state,

@@ -145,7 +145,7 @@ def _status(status: Status) -> Json:
 
 def problem_row(problem: Problem) -> Json:
     """Render a problem."""
-    fields = ("kind", "name", "severity", "label", "detail", "fix", "link", "stack")
+    fields = ("kind", "name", "severity", "label", "detail", "fix", "outage", "link", "stack")
     return {field: getattr(problem, field) for field in fields}
 
 

@@ -54,6 +54,22 @@ class ProjectName:
     used: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class VariableUse:
+    """A place where a file takes a variable from the environment."""
+
+    name: str
+    where: str
+    path: str = ""
+    """The dotted path of the value, or "" in an env file."""
+    is_set: bool = False
+    has_effect: bool = False
+    """Whether the result would be another without the variable."""
+    has_default: bool = False
+    text: str | None = field(default=None, repr=False)
+    """The interpolated value that it is part of, or None if it is passed to the container as it is."""
+
+
 @dataclass
 class Context:
     """What is needed to read one file. Copies for other files share the warnings and the budget."""
@@ -67,6 +83,11 @@ class Context:
     """Locations of values that were left unparsed because interpolation is off."""
     budget: Budget = field(default_factory=Budget)
     project_name: ProjectName = field(default_factory=ProjectName)
+    uses: list[VariableUse] = field(default_factory=list)
+
+    def note_passed(self, name: str, value: str | None, where: str, path: str = "") -> None:
+        """Record that a variable is passed to a container."""
+        self.uses.append(VariableUse(name, where, path, is_set=value is not None, has_effect=bool(value)))
 
     def lookup(self, name: str, where: str, *, has_default: bool = False) -> str | None:
         """The value of a variable, or None. PROJECT_NAME is the project's name, unless the user sets it."""

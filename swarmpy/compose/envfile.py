@@ -42,7 +42,9 @@ def read_dotenv(
         position = key.end()
         if key[2]:
             result[key[1]], position = _value(text, position, where, scope)
-        elif key[1] in context.variables:
+            continue
+        context.note_passed(key[1], context.variables.get(key[1]), where)
+        if key[1] in context.variables:
             result[key[1]] = context.variables[key[1]]
     return result
 
@@ -78,7 +80,9 @@ def read_literal(text: str, name: str, context: Context) -> dict[str, tuple[str,
         context.budget.spend(f"{name}:{number}", 1)
         if equals:
             result[key] = value, number
-        elif key in context.variables:
+            continue
+        context.note_passed(key, context.variables.get(key), f"{name}:{number}")
+        if key in context.variables:
             result[key] = context.variables[key], number
     return result
 
@@ -103,7 +107,7 @@ def read_env_file(
 
 
 def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context: Context) -> None:
-    quiet = replace(context, warnings={}, project_name=replace(context.project_name))
+    quiet = replace(context, warnings={}, uses=[], project_name=replace(context.project_name))
     for key, (value, line) in literal.items():
         other = None
         with suppress(ComposeError):

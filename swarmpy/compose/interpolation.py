@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
-from swarmpy.compose.context import Context
+from swarmpy.compose.context import Context, VariableUse
 from swarmpy.compose.errors import ComposeError
 
 MAX_NESTING = 32
@@ -12,11 +13,14 @@ _NAME = r"[A-Za-z_][A-Za-z0-9_]*"
 _TOKEN = re.compile(rf"\$\$|\$(?P<bare>{_NAME})|\$\{{(?:(?P<name>{_NAME})(?P<operator>\}}|:?[-+?]))?|[{{}}]")
 
 
-def interpolate(text: str, where: str, context: Context) -> str:
+def interpolate(text: str, where: str, context: Context, path: str = "") -> str:
     """Substitute the context's variables in `text`. Messages never show the text, which may be secret."""
     if "$" not in text:
         return text
-    return _Expansion(text, where, context).expand(0, True)
+    expansion = _Expansion(text, where, context)
+    result = expansion.expand(0, True)
+    context.uses += (replace(use, path=path, text=result) for use in expansion.uses)
+    return result
 
 
 class _Expansion:
@@ -27,6 +31,17 @@ class _Expansion:
         self.where = where
         self.context = context
         self.position = 0
+        self.uses: list[VariableUse] = []
+
+    def _note(self, name: str, value: str | None, default: str | None = None) -> None:
+        use = VariableUse(
+            name,
+            self.where,
+            is_set=value is not None,
+            has_effect=bool(value) and value != default,
+            has_default=default is not None,
+        )
+        self.uses.append(use)
 
     def expand(self, depth: int, used: bool) -> str:
         """Expand to the end, or to the closing brace if nested. An operand that is not `used` is skipped."""
@@ -63,11 +78,14 @@ class _Expansion:
         if operator == "}":
             if value is None and used:
                 self.context.warn(self.where, f"variable {name} is not set; using an empty string")
+            if used:
+                self._note(name, value)
             return (value or "") if used else ""
         present = bool(value) if operator[0] == ":" else value is not None
         operand = self.expand(depth + 1, used and present == (operator[-1] == "+"))
         if not used:
             return ""
+        self._note(name, value, operand if has_default else "")
         if operator[-1] == "+":
             return operand if present else ""
         if not present and operator[-1] == "?":

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarmpy.compose import dependencies, document, schema
 from swarmpy.compose.build import set_default_context
-from swarmpy.compose.context import PROJECT_NAME, Context, display_name
+from swarmpy.compose.context import PROJECT_NAME, Context, VariableUse, display_name
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
@@ -68,6 +68,8 @@ def load(
         context.directory,
         context.project_name.used,
         inactive,
+        [key for key in defined if key not in model["services"]],
+        context.uses,
     )
 
 
@@ -94,7 +96,7 @@ def _select_services(
                 raise ComposeError(
                     service.where, f"service {quote(name)} has no image; set `image` or `build`"
                 )
-            _resolve_environment(service, environ, context)
+            _resolve_environment(name, service, environ, context)
             services[name] = service
     if not services:
         advice = "select a profile with --profile" if model.get("services") else "add one under `services`"
@@ -275,7 +277,7 @@ def _read_layer(
     return values if context.interpolate else {key: value.replace("$", "$$") for key, value in values.items()}
 
 
-def _resolve_environment(service: Section, environ: Mapping[str, str], context: Context) -> None:
+def _resolve_environment(name: str, service: Section, environ: Mapping[str, str], context: Context) -> None:
     """Fold `env_file` into `environment`, and fill in variables that have no value."""
     result = Section(service.at("environment"))
     written = service.get("environment", {})
@@ -294,9 +296,14 @@ def _resolve_environment(service: Section, environ: Mapping[str, str], context: 
         )
     if "" in result:
         raise ComposeError(result.where, "an environment variable has no name; write NAME=VALUE")
+    path = f"services.{name}.environment"
     for key, value in result.items() if context.interpolate else ():
+        if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
+            is_set, has_effect = key in environ, bool(environ.get(key))
+            context.uses.append(VariableUse(key, result.where, path, is_set, has_effect, has_default=True))
         if value is None:
             result[key] = context.lookup(key, result.where)
+            context.note_passed(key, result[key], result.where, path)
         elif not value and environ.get(key):
             result[key] = environ[key]
             context.warn(

@@ -7,6 +7,7 @@ from typing import Any
 
 import yaml
 
+from swarmpy.compose.context import VariableUse
 from swarmpy.compose.merge import KINDS
 from swarmpy.compose.readers import Section
 from swarmpy.compose.schema import Variable
@@ -39,6 +40,8 @@ class Project:
     """Whether the project's name was substituted for COMPOSE_PROJECT_NAME."""
     inactive: list[Section] = field(default_factory=list, repr=False)
     """The services whose profiles are not selected."""
+    inactive_names: list[str] = field(default_factory=list)
+    variables: list[VariableUse] = field(default_factory=list, repr=False)
 
     @property
     def name(self) -> str:

@@ -63,7 +63,7 @@ def string(node: Node, path: str, context: Context) -> str:
     """Any scalar as text. Unquoted numbers and booleans keep their spelling."""
     if node.value is None or isinstance(node.value, list | dict):
         raise wrong_type(node, path, "a string")
-    return interpolate(node.source, node.where, context) if context.interpolate else node.source
+    return interpolate(node.source, node.where, context, path) if context.interpolate else node.source
 
 
 def parsed(parse: Callable[[str], Any], advice: str) -> Reader:

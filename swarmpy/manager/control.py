@@ -178,6 +178,10 @@ class ManagerControl:
         """Run network diagnostics on the nodes."""
         return await self._diagnostics.diagnose(self.read_state, networks)
 
+    async def applied_versions(self, version: int) -> Mapping[str, int]:
+        """Return the version of the cluster state that each connected node has applied."""
+        return await self._diagnostics.applied_versions(version)
+
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         """Return each node's sync status for a network."""
         return await self._diagnostics.sync_status(network_id)

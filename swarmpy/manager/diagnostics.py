@@ -136,7 +136,25 @@ class NetworkDiagnostics:
             raise Unavailable(f"cannot get the network sync status from the leader: {error}") from None
         return msgspec.convert(reply["nodes"], dict[str, NetworkSyncStatus])
 
+    async def applied_versions(self, version: int) -> Mapping[str, int]:
+        """Return the state's version that each connected node has applied. Raises Unavailable."""
+        try:
+            reply = await self._call_leader("net.applied", {"version": version})
+        except (TransportError, RemoteError) as error:
+            raise Unavailable(f"cannot ask the leader what the nodes have applied: {error}") from None
+        return msgspec.convert(reply["nodes"], dict[str, int])
+
     # ------------------------------------------------------------ leader
+
+    async def serve_applied(self, _peer: Peer, body: Body) -> Body:
+        """Serve `net.applied`. A session follows only the changes that concern it, so those that are behind
+        `version` are woken to find that out.
+        """
+        sessions = sorted(self._notifier.sessions().items())
+        for _, session in sessions:
+            if session.networks.applied_version < int(body["version"]):
+                session.dirty.set()
+        return {"nodes": {node: session.networks.applied_version for node, session in sessions}}
 
     async def serve_diagnose(self, _peer: Peer, body: Body) -> Body:
         """Serve `net.examine`: forward the request to the agents and return the unreachable nodes."""

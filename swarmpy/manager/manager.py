@@ -176,6 +176,7 @@ class Manager:
         on_call("logs.subscribe", self._managers_only(self._broker.serve_subscribe))
         on_call("stream.request", self._managers_only(self._streams.serve_request))
         on_call("net.examine", self._leader_only(self._diagnostics.serve_diagnose))
+        on_call("net.applied", self._leader_only(self._diagnostics.serve_applied))
         on_call("net.told", self._leader_only(self._diagnostics.serve_sync_status))
         on_call("net.report", self._diagnostics.serve_report)
         on_call("cluster.managers", self._serve_managers)

@@ -1188,6 +1188,10 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     failed: tuple[str, ...] = ()
     """The names of the services that made it fail."""
     ended_at: int = 0
+    variables: tuple[str, ...] | None = None
+    """The names of the variables that a deployment took from its client's environment, if they are known."""
+    warnings: tuple[str, ...] = ()
+    """The keys of a deployment's warnings; see model/warning_keys.py."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

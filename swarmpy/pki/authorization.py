@@ -113,6 +113,7 @@ _ALL_RULES = (
     Rule("logs.read", "channel", _MANAGERS, max_body=1 * MIB),
     Rule("stream.request", "call", _MANAGERS, max_reply=1 * KIB),
     Rule("net.examine", "call", _MANAGERS, max_body=4 * MIB),
+    Rule("net.applied", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
     Rule("net.told", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
     # The leader dials a new manager's advertised address to verify that it reaches that node.
     Rule("notify.outage", "call", _MANAGERS, max_body=1 * KIB, max_reply=64 * KIB),

@@ -126,6 +126,11 @@ class ControlPlane(Protocol):
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:
         """Inspect, repair and probe `networks` (full IDs; all if empty) on the nodes."""
 
+    async def applied_versions(self, version: int) -> Mapping[str, int]:
+        """Return, by the ID of each connected node, the version of the cluster state that its network and
+        proxy are known to reflect. Repeated calls see it reach `version`.
+        """
+
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         """Return each node's progress in applying the network's table, by node ID."""
 

@@ -213,6 +213,9 @@ class FakeControl:
         self.examined.append(networks)
         return self.examination
 
+    async def applied_versions(self, version: int) -> Mapping[str, int]:
+        return dict.fromkeys((await self.read_state()).nodes.rows, version)
+
     async def network_sync_status(self, network_id: str) -> Mapping[str, NetworkSyncStatus]:
         return self.held
 

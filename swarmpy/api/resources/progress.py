@@ -15,7 +15,8 @@ from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import find_failing, is_current_failure, is_failure, log_task
+from swarmpy.plan.diagnostics.failures import find_failing, log_task, open_failures, update_failures
+from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
@@ -27,6 +28,8 @@ from swarmpy.state.snapshot import ClusterState
 class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
     services: tuple[str, ...] = ()
     conflicts: bool = False
+    propagation: int | None = None
+    """Asks only what has yet to follow this version of the cluster state. 0 is the present one."""
 
 
 class ProgressApi:
@@ -45,6 +48,12 @@ class ProgressApi:
         state = await self._context.control().read_state()
         found = [state.services[key] for key in dict.fromkeys(query.services) if key in state.services]
         now = max(self._context.clock.now(), state.at)
+        if query.propagation is not None:
+            from swarmpy.api import propagation
+
+            version = min(query.propagation, state.version) if query.propagation > 0 else state.version
+            pending = await propagation.status(now, self._context.control(), state, found, version)
+            return render.json_response({"services": [], "propagation": pending})
         statuses = [_progress(now, state, item) for item in found]
         if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
             for status, service in zip(statuses, found, strict=True):
@@ -57,17 +66,10 @@ def _error(task: Task) -> str:
 
 
 def _update_status(state: ClusterState, service: Service) -> render.Json | None:
-    """Render the update status. All tasks are searched, because one that caused a rollback has another
-    spec.
-    """
+    """Render the update status."""
     if service.update is None:
         return None
-    failed = [task for task in state.tasks_of(service.id) if is_failure(task)]
-    if service.update.state in ("rollback_started", "rollback_completed"):
-        failed = [task for task in failed if task.spec_version != service.spec_version]
-    else:
-        failed = [task for task in failed if is_current_failure(service, task)]
-    last = max(failed, key=lambda task: task.state_since, default=None)
+    last = max(update_failures(state, service), key=lambda task: task.state_since, default=None)
     return {
         "state": service.update.state,
         "message": service.update.message,
@@ -81,7 +83,8 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
 def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
     counts = compute_progress(state, service)
     tasks = [task for task in state.tasks_of(service.id) if task.spec_version == service.spec_version]
-    failed = [task for task in tasks if is_current_failure(service, task)]
+    slots = service_slots(state, service)
+    failed = open_failures(now, state, service, slots)
     pending = (task for task in tasks if task.status.state == TaskState.PENDING)
     held = hold_status(now, state, service)
     return {
@@ -100,11 +103,12 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "monitor": service.view.update.monitor,
         "update": _update_status(state, service),
         "held": held and {"state": held.state, "reason": held.reason, "first_start": service.awaits_start},
+        "outage": msgspec.to_builtins(outage_of(state, service)),
         "canary": canary_status(state, service),
         "awaits_promotion": awaits_promotion(now, state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "starting": next(filter(None, map(reported_wait, state.tasks_of(service.id))), ""),
-        "failing": msgspec.to_builtins(find_failing(now, state, service, service_slots(state, service))),
+        "failing": msgspec.to_builtins(find_failing(now, state, service, slots)),
         "failures": [
             {
                 "task": task.id,

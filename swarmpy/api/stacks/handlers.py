@@ -29,12 +29,17 @@ from swarmpy.model.specs import (
     normalize_keys,
     service_view,
 )
+from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan import features
 from swarmpy.plan import stack as stacks
 from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.snapshot import ClusterState
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
+MAX_VARIABLES = 1000
+"""The number of variables that a release records. With more, or a longer name, it records none."""
+MAX_VARIABLE_LENGTH = 200
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -53,6 +58,9 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
     commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
     dirty: bool = False
+    variables: frozenset[str] | None = None
+    warnings: frozenset[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{12}\Z")]] = frozenset()
+    """The keys of the client's own warnings."""
 
 
 class StacksApi:
@@ -117,18 +125,25 @@ class StacksApi:
         """Apply the steps, and return the number of their release if they make one.
 
         An upgraded cluster keeps no history until something else uses its feature level, or the request asks
-        for a release. A deployment that changes nothing is one only if the last did not succeed.
+        for a release. A deployment that changes nothing is one only if the last did not succeed, or if it
+        does without one of its variables.
         """
         recorded = params.atomic or params.message or features.is_in_use(state, features.RELEASES)
         last = history.latest(state, name)
         unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
-        if not recorded or not (unproven or any(step.command for step in steps)):
+        has_fewer = params.variables is not None and not params.variables.issuperset(
+            history.variables_in_use(state, name) or ()
+        )
+        if not recorded or not (unproven or has_fewer or any(step.command for step in steps)):
             await apply(self._context, steps, applied)
             return None
         release = Release(
             id=self._context.new_id(), stack=name, source="deploy", message=params.message,
             commit=params.commit, dirty=params.dirty, atomic=params.atomic,
         )  # fmt: skip
+        if features.is_in_use(state, features.RELEASE_RECORDS):
+            warnings = _warning_keys(state, params, steps)
+            release = msgspec.structs.replace(release, variables=_variables(params), warnings=warnings)
         return await apply_as_release(self._context, release, steps, applied)
 
     async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
@@ -136,6 +151,21 @@ class StacksApi:
             return step
         missing = await external_volume_warnings(self._context.control(), step.command.spec)
         return replace(step, warnings=(*step.warnings, *missing))
+
+
+def _variables(params: _DeployBody) -> tuple[str, ...] | None:
+    names = params.variables
+    if names is None or len(names) > MAX_VARIABLES or any(len(name) > MAX_VARIABLE_LENGTH for name in names):
+        return None
+    return tuple(sorted(names))
+
+
+def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:
+    """Return the keys of the client's own warnings, the steps', and those that follow its wait."""
+    texts = [about(step.kind, step.name, text) for step in steps for text in step.warnings + step.remaining]
+    for service in filter(None, (state.services.get(step.id) for step in steps if step.action != "leave")):
+        texts += deployment_warnings(state, service)
+    return tuple(sorted(params.warnings.union(map(warning_key, texts))))[:MAX_KEYS]
 
 
 def _stack(name: str, params: _DeployBody) -> stacks.Stack:

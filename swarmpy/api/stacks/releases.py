@@ -72,7 +72,12 @@ class ReleasesApi:
         target = history.last_successful(state, stack, releases[-1].number) if releases else None
         notice = "" if features.is_in_use(state, features.RELEASES) else NOT_RECORDED
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}
-        return render.json_response(reply)
+        deployment = history.last_deployment(state, stack)
+        recorded = {
+            "variables": history.variables_in_use(state, stack),
+            "warnings": deployment.warnings if deployment else (),
+        }
+        return render.json_response(reply | recorded)
 
     async def inspect(self, request: web.Request) -> web.Response:
         """Return one release with its specs, images and the revisions of its secrets and configs."""

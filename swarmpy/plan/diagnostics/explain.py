@@ -22,6 +22,7 @@ from swarmpy.plan.cron.notes import schedule_notes, status_line
 from swarmpy.plan.cron.runs import is_idle
 from swarmpy.plan.dependencies.release import hold_notes
 from swarmpy.plan.diagnostics.failures import Failing, find_failing, is_failure, log_task
+from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.lookup import references
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes import liveness
@@ -123,8 +124,15 @@ def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
             return of_route
         raise
     if isinstance(found, Service):
-        return explain_service(now, state, found)
+        return _with_outage(state, found, explain_service(now, state, found))
     return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
+
+
+def _with_outage(state: ClusterState, service: Service, explanation: Explanation) -> Explanation:
+    """Begin the summary with the service's routes that nothing serves."""
+    if (outage := outage_of(state, service)) is None:
+        return explanation
+    return replace(explanation, summary=f"{outage.summary}: {outage.advice}; {explanation.summary}")
 
 
 # ---- services
@@ -186,7 +194,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
 
 def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation | None:
     """Explain what a request to this URL meets, with the tasks of the route's service."""
-    from swarmpy.plan.routes import catalog, lookup, notes
+    from swarmpy.plan.routes import catalog, lookup, notes, outages
 
     if (found := lookup.route_for(state, reference)) is None:
         if "://" in reference:
@@ -195,7 +203,7 @@ def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation
     service, route = found
     url, of_service = catalog.cluster_settings(state).url(route), explain_service(now, state, service)
     others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
-    return replace(
+    of_route = replace(
         of_service,
         kind="route",
         name=url,
@@ -203,6 +211,7 @@ def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation
         nodes=of_service.nodes if of_service.smallest_change else (),
         notes=(f"service {service.name}: {of_service.summary}", *others),
     )
+    return _with_outage(state, service, of_route) if outages.is_unserved(state, service, route) else of_route
 
 
 def _without_remedy(report: TaskReport, remedy: str) -> TaskReport:

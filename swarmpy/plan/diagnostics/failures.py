@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
-from swarmpy.plan.orchestrator.moves import is_withdrawn
+from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
 from swarmpy.state.snapshot import ClusterState
@@ -53,6 +53,30 @@ def is_current_failure(service: Service, task: Task) -> bool:
     """
     since = service.update.started_at if service.update else 0
     return is_failure(task) and task.spec_version == service.spec_version and task.state_since >= since
+
+
+def update_failures(state: ClusterState, service: Service) -> list[Task]:
+    """Return the failed tasks of the service's last update. After a rollback, they have another spec than the
+    service, as do those of all earlier updates.
+    """
+    update, tasks = service.update, state.tasks_of(service.id)
+    if update is None or update.state not in ("rollback_started", "rollback_completed"):
+        return [task for task in tasks if is_current_failure(service, task)]
+    others = [task for task in tasks if task.spec_version != service.spec_version]
+    version = max(others, key=lambda task: task.created_at).spec_version if others else 0
+    if service.canary is not None and service.canary.state == "aborted":
+        version = service.canary.spec_version
+    return [task for task in others if task.spec_version == version and is_failure(task)]
+
+
+def open_failures(now: int, state: ClusterState, service: Service, slots: Iterable[Slot]) -> list[Task]:
+    """Return the current spec's failed tasks, except in the slots that have recovered since."""
+    failed: list[Task] = []
+    for slot in slots:
+        own = [task for task in slot.tasks if is_current_failure(service, task)]
+        if own and (service.view.is_job or find_failing(now, state, service, [slot])):
+            failed += own
+    return failed
 
 
 def log_task(task: Task | None) -> str:
@@ -105,11 +129,15 @@ def _current_history(state: ClusterState, service: Service, slot: Slot) -> list[
     """
     version = service.spec_version
     restarted = {task.replaces for task in slot.tasks if task.not_before and task.spec_version == version}
+    # The attempts of a move are over if the task that they were to replace runs and no longer has to move.
+    stays = [task.status.state for task in slot.live if not is_displaced(state, task)] == [TaskState.RUNNING]
+    is_abandoned = stays and len(slot.live) == 1 and is_unfinished_move(slot.newest)
     return [
         task
         for task in slot.tasks
         if not is_dirty(service, task, state.nodes.get(task.node_id))
         and not is_withdrawn(task)
+        and not (is_abandoned and is_unfinished_move(task))
         and (
             not is_failure(task)
             or is_current_failure(service, task)

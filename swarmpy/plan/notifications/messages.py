@@ -66,8 +66,10 @@ def subject(problem: Problem) -> str:
 
 
 def alarm(facts: Facts, begun: Sequence[tuple[Problem, Sequence[Problem]]]) -> Notification:
-    """Report new problems, each with those that it has caused."""
-    lines = []
+    """Report new problems, each with those that it has caused. Routes that nothing serves come first."""
+    everything = [item for first, rest in begun for item in (first, *rest)]
+    outages = {item.outage.replace("n", "N", 1): item.fix for item in everything if item.outage}
+    lines = [f"{outage}: {fix}." for outage, fix in outages.items()]
     for problem, effects in begun:
         lines.append(_describe(problem))
         if (
@@ -76,10 +78,11 @@ def alarm(facts: Facts, begun: Sequence[tuple[Problem, Sequence[Problem]]]) -> N
         ):
             names = {service.name for service in services_lost_with(facts.state, node)}
             lines += [f"Services that had tasks or data there: {listed(names)}."] if names else []
-        lines.append(f"Fix: {problem.fix}.")
+        lines += [] if problem.outage else [f"Fix: {problem.fix}."]
         lines += [f"As a result: {_describe(effect)}" for effect in effects]
-    is_critical = any(item.severity == "critical" for first, rest in begun for item in (first, *rest))
+    is_critical = bool(outages) or any(item.severity == "critical" for item in everything)
     title = _headline(begun[0][0]) + _and_more(len(begun) - 1)
+    title = f"{next(iter(outages))} ({title})" if outages else title
     return _message(facts.wall, facts.state, "failure" if is_critical else "warning", title, lines)
 
 

@@ -50,6 +50,8 @@ class Problem:
     """A few words, such as "Down". Like `detail`, it may change while the problem lasts."""
     detail: str = ""
     fix: str
+    outage: str = ""
+    """The routes that it leaves without a task, such as "nothing serves shop.test"."""
     link: str = ""
     """The dashboard's page for it, such as `nodes/ID`."""
     stack: str = ""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from operator import is_
 from typing import Literal
 from urllib.parse import quote
@@ -17,6 +17,7 @@ from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.failures import find_failing, is_failure
+from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
@@ -192,7 +193,7 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
         service = facts.state.services[key]
         if service.runs is not None and status.label == "Failing":
             continue  # the run's outcome is reported instead
-        yield Problem(
+        problem = Problem(
             kind="service",
             subject=key,
             name=service.name,
@@ -204,6 +205,13 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             stack=history.stack_of(service),
             node_id="" if status.label == "Failing" else lost_on.get(key, ""),
         )
+        yield _with_outage(facts.state, problem, [service])
+
+
+def _with_outage(state: ClusterState, problem: Problem, services: Iterable[Service | None]) -> Problem:
+    """Add the first of the services' outages. Its command is then the only fix."""
+    outage = next(filter(None, (outage_of(state, service) for service in services)), None)
+    return replace(problem, outage=outage.summary, fix=outage.advice) if outage else problem
 
 
 def job_problems(facts: Facts) -> Iterator[Problem]:
@@ -254,7 +262,7 @@ def rollback_problems(facts: Facts) -> Iterator[Problem]:
         if update is None or (update.completed_at and facts.now - update.completed_at > EVENT_LIFETIME):
             continue
         if update.message.startswith(MESSAGE_ROLLED_BACK) and not history.stack_of(service):
-            yield Problem(
+            problem = Problem(
                 kind="update",
                 subject=f"{service.id}/{update.started_at}",
                 name=service.name,
@@ -265,6 +273,7 @@ def rollback_problems(facts: Facts) -> Iterator[Problem]:
                 link=f"services/{service.id}",
                 occurred_at=update.started_at,
             )
+            yield _with_outage(facts.state, problem, [service])
 
 
 def release_problems(facts: Facts) -> Iterator[Problem]:
@@ -275,7 +284,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         later = [
             item for item in history.releases_of(facts.state, release.stack) if item.number > release.number
         ]
-        yield Problem(
+        problem = Problem(
             kind="release",
             subject=release.id,
             name=release.stack,
@@ -287,4 +296,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
             stack=release.stack,
             occurred_at=release.ended_at,
             superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),
+        )
+        yield _with_outage(
+            facts.state, problem, map(facts.state.service_named, () if later else release.failed)
         )

@@ -60,6 +60,23 @@ def last_successful(state: ClusterState, stack: str, before: int) -> Release | N
     return next((item for item in earlier if item.state == "succeeded" and specs_of(state, item)), None)
 
 
+def last_deployment(state: ClusterState, stack: str) -> Release | None:
+    """Return the stack's last release that `stack deploy` made."""
+    return next((item for item in reversed(releases_of(state, stack)) if item.source == "deploy"), None)
+
+
+def variables_in_use(state: ClusterState, stack: str) -> tuple[str, ...] | None:
+    """Return the variables of the deployment that the stack's specs go back to, or None if unknown."""
+    limit = None
+    for item in reversed(releases_of(state, stack)):
+        if limit is not None and item.number > limit:
+            continue
+        if item.source == "deploy":
+            return item.variables
+        limit = item.restores or limit
+    return None
+
+
 def keeps_file(state: ClusterState, file_id: str) -> bool:
     """Return whether a release uses this revision of a secret or config."""
     return file_id in state.indexes["release-spec", "file"]

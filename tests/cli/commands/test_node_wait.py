@@ -18,6 +18,9 @@ class Replies:
     def __init__(self, *replies):
         self.remaining = list(replies)
 
+    def call(self, _method, _path, _body):
+        return {}
+
     def get(self, _path, **_query):
         if isinstance(reply := self.remaining.pop(0), Exception):
             raise reply

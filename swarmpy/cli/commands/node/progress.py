@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.format.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, ProgressWriter
@@ -42,6 +43,8 @@ def wait_for_node(
             time.sleep(POLL_INTERVAL)
             status = _poll(client, node_id, status)
             _show(writer, status, seen)
+        if seen:
+            wait_for_nodes(client, report=writer.report)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise

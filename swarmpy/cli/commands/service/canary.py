@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.outcome import read_status
 from swarmpy.cli.commands.service.rollout import wait_for_services
-from swarmpy.cli.format.output import echo
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.client.outage import outlast_outage
 
 
 def control_service(parsed: ParsedArgs) -> int:
@@ -40,5 +42,10 @@ def wait(client: Client, action: str, ids: list[str], parsed: ParsedArgs) -> Non
     if action != "abort":
         wait_for_services(client, ids, quiet=parsed.get_bool("quiet"))
         return
-    while any((read_status(client, key).get("canary") or {}).get("stopping") for key in ids):
+
+    def is_stopping() -> bool:
+        return any((read_status(client, key).get("canary") or {}).get("stopping") for key in ids)
+
+    while outlast_outage(is_stopping, warn):
         time.sleep(POLL_INTERVAL)
+    wait_for_nodes(client, ids)

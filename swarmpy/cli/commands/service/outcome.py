@@ -5,13 +5,17 @@ They are not progress output, so --quiet does not suppress them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, Client
 
 Status = dict[str, Any]
+IsNew = Callable[[str, str], bool]
+"""Takes a warning and the line that shows it."""
 MAX_REPORTED_CAUSES = 5
 """Causes can differ every time, for example by a container ID, and a wait has no timeout."""
 
@@ -27,10 +31,39 @@ def read_status(client: Client, service_id: str) -> Status:
     return statuses[0] if statuses else {}
 
 
-class OutcomeReporter:
-    """Reports each finding about one service once, through `report`."""
+class OutageError(CommandError):
+    """A failure whose message begins with the hosts that nothing serves."""
 
-    def __init__(self, report: Callable[[str], None]) -> None:
+
+@contextmanager
+def outages_first(client: Client, ids: Collection[str]) -> Iterator[None]:
+    """Begin the message of a failure in the block with the services' routes that no task serves."""
+    try:
+        yield
+    except OutageError:
+        raise
+    except CommandError as error:
+        statuses = []
+        with suppress(CommandError):
+            statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(ids)})["services"]
+        lines = dict.fromkeys(map(describe_outage, statuses))
+        if not any(lines):
+            raise
+        raise OutageError("\n".join(filter(None, (*lines, error.message))), error.code) from None
+
+
+def describe_outage(status: Status) -> str:
+    """Return which of the service's routes nothing serves and what to do, or ""."""
+    if not (outage := status.get("outage")):
+        return ""
+    return escape_control(f"{outage['summary'][:1].upper()}{outage['summary'][1:]}: {outage['advice']}")
+
+
+class OutcomeReporter:
+    """Reports each finding about one service once, through `report`. `is_new` may hold a warning back."""
+
+    def __init__(self, report: Callable[[str], None], is_new: IsNew | None = None) -> None:
+        self._is_new = is_new
         self.rolled_back = False
         self._report = report
         self._causes: set[str] = set()
@@ -61,8 +94,12 @@ class OutcomeReporter:
 
     def update_failure(self, client: Client, status: Status) -> None:
         """Report the failure that ended an update, unless it has been reported."""
+        if (status.get("canary") or {}).get("state") == "aborted":
+            return  # `canary_end` has reported it, and no other task is to blame
         self.failures(client, status)
-        update = status.get("update") or {}
+        update, last = status.get("update") or {}, (status.get("failing") or {}).get("log_task")
+        if last and last not in self._logged_tasks:  # the same exit code may have had another reason
+            self._report_task(client, f"service {status['name']}: its last failure", last)
         if update.get("error") and not self._causes:
             text = f"service {status['name']}: a task failed: {update['error']}"
             self._report_task(client, text, update.get("log_task", ""))
@@ -84,7 +121,9 @@ class OutcomeReporter:
     def warnings(self, status: Status) -> None:
         """At the end of a wait, report what only running tasks reveal about the service."""
         for warning in status.get("warnings", ()):
-            self._report(f"Warning: {escape_control(warning)}")
+            line = f"Warning: {escape_control(warning)}"
+            if self._is_new is None or self._is_new(warning, line):
+                self._report(line)
 
     def shortfall(self, client: Client, status: Status) -> None:
         """At the end of a wait that counts as a success, report whatever is not as requested."""

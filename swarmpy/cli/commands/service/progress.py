@@ -11,10 +11,12 @@ import math
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
-from swarmpy.cli.commands.service.outcome import OutcomeReporter, read_status
+from swarmpy.cli.commands.service.outcome import OutcomeReporter, outages_first, read_status
 from swarmpy.cli.commands.service.rollout import (
     CanaryWatch,
     describe_counts,
@@ -33,6 +35,7 @@ from swarmpy.cli.format.progress import (
 )
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client, path_segment
+from swarmpy.client.outage import outlast_outage
 
 DEFAULT_MONITOR = 5_000_000_000
 STATE_ORDER = {
@@ -79,7 +82,7 @@ def wait_for_service(
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=not sys.stdout.isatty())
     progress = ServiceProgress(reference, writer, now, manual_rollback=manual_rollback, skip_hold=skip_hold)
     try:
-        while not progress.poll(client):
+        while not outlast_outage(partial(_poll, client, progress), writer.report):
             if skip_hold and progress.held_update:
                 warn(
                     f"Warning: service {reference} has {progress.held_by}: its tasks run the spec "
@@ -90,11 +93,23 @@ def wait_for_service(
                 )
                 break
             time.sleep(POLL_INTERVAL)
+        else:
+            wait_for_nodes(client, progress.ids, writer.report)
     except KeyboardInterrupt:
         if not progress.converged:
             writer.print_line("Operation continuing in background.")
             writer.print_line(f"Use `swarmpy service ps {reference}` to check progress.")
     return progress.outcome.rolled_back
+
+
+def _poll(client: Client, progress: ServiceProgress) -> bool:
+    try:
+        return progress.poll(client)
+    except CommandError as error:
+        if type(error) is not CommandError:  # not the rollout's failure, but the request's
+            raise
+        with outages_first(client, progress.ids):
+            raise
 
 
 class ServiceProgress:
@@ -109,6 +124,8 @@ class ServiceProgress:
         manual_rollback: bool = False,
         skip_hold: bool = False,
     ) -> None:
+        self.ids: list[str] = []
+        """The service's ID, once it is known."""
         self.held_update = ""
         """With `skip_hold`, the service's ID once it is seen to have a held update or a canary."""
         self.held_by = "a held update"
@@ -134,6 +151,7 @@ class ServiceProgress:
     def poll(self, client: Client) -> bool:
         """Poll once and update the display. Returns True when the wait is over."""
         service = client.get(f"/services/{path_segment(self.reference)}")
+        self.ids = [service["ID"]]
         if service.get("HeldSince") and not self._had_canary:
             status = read_status(client, service["ID"])
             self._show_hold(status)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
@@ -33,10 +34,12 @@ def rebalance(parsed: ParsedArgs) -> int:
     if parsed.get_bool("plan") or parsed.get_bool("detach"):
         return 0
     try:
-        return _follow(client, {item["id"]: item["name"] for item in services if item["running"]})
+        code = _follow(client, {item["id"]: item["name"] for item in services if item["running"]})
+        wait_for_nodes(client)
     except KeyboardInterrupt:
         echo("Operation continuing in background.\nUse `swarmpy explain SERVICE` to check progress.")
         return 0
+    return code
 
 
 def _plan_lines(services: list[Json]) -> Iterator[str]:

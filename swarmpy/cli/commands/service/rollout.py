@@ -10,14 +10,17 @@ import sys
 import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
-from swarmpy.cli.commands.service.outcome import OutcomeReporter
+from swarmpy.cli.commands.service.outcome import IsNew, OutcomeReporter, outages_first
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 
 MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
 """A service fails once one slot has failed this many times over at least this many seconds. Services often
@@ -25,6 +28,8 @@ crash a few times while their database starts.
 """
 PENDING_TIMEOUT = 60.0
 """Seconds that a task may remain unschedulable."""
+BRIEF_WAIT = 2.0
+"""Seconds for which a restarted task's wait for a node does not replace the line about its failure."""
 MAX_REDRAWN_LINES = 20
 """Maximum number of lines redrawn in place; more may not fit the terminal."""
 
@@ -167,7 +172,9 @@ class RolloutProgress:
         elif judging := describe_judging(status):
             self.text += f", {judging}"
         elif status["pending"] or error:
-            self.text += f", {status['pending'] or summary or 'last failure: ' + error}"
+            is_brief = bool(error) and now - (self._pending_since or now) < BRIEF_WAIT
+            pending = "" if is_brief else status["pending"]
+            self.text += f", {pending or summary or 'last failure: ' + error}"
 
     def _fail(self, reason: str) -> None:
         self.text, self.done, self.failed = f"failed: {reason}", True, True
@@ -196,16 +203,18 @@ def wait_for_services(
     unchanged: Collection[str] = (),
     skip_holds: bool = False,
     skip_canaries: bool = False,
+    is_new: IsNew | None = None,
 ) -> None:
-    """Wait until all services have converged. Raises CommandError listing those that failed."""
+    """Wait until all services have converged on all nodes. Raises CommandError listing those that failed."""
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
     plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
-    outcomes = {key: OutcomeReporter(writer.report) for key in waiting}
+    outcomes = {key: OutcomeReporter(writer.report, is_new) for key in waiting}
     failures: list[str] = []
     try:
         while waiting:
-            statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": list(waiting)})["services"]
+            read = partial(client.call, "POST", "/swarmpy/v1/progress", {"Services": list(waiting)})
+            statuses = outlast_outage(read, writer.report)["services"]
             for status in statuses:
                 if skip_canaries and (status.get("canary") or {}).get("active"):
                     status.update(canary=None, awaits_promotion=False)
@@ -218,14 +227,17 @@ def wait_for_services(
                     outcomes[status["id"]].canary_end(client, status)
                 if rollout.failed:
                     outcomes[status["id"]].update_failure(client, status)
-                    hint = _hint(status)
-                    failures.append(f"service {status['name']} {escape_control(rollout.text)}\n  {hint}")
+                    hint = "" if status.get("outage") else f"\n  {_hint(status)}"
+                    failures.append(f"service {status['name']} {escape_control(rollout.text)}{hint}")
             removed = waiting.keys() - {status["id"] for status in statuses}
             failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
             waiting = {key: one for key, one in waiting.items() if not one.done and key not in removed}
             time.sleep(POLL_INTERVAL if waiting else 0)
+        if not failures:
+            wait_for_nodes(client, outcomes, writer.report)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise
     if failures:
-        raise CommandError("\n".join(failures))
+        with outages_first(client, outcomes):
+            raise CommandError("\n".join(failures))

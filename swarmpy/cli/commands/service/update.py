@@ -36,10 +36,12 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _GENERIC_RESOURCES = "TaskTemplate.Resources.Reservations.GenericResources"
+_FAILURE_ACTION = "UpdateConfig.FailureAction"
 _ROLLBACK_FLAGS = {"rollback", "detach", "quiet"}
 
 
@@ -58,6 +60,7 @@ def update(parsed: ParsedArgs) -> int:
             raise CommandError("other flags may not be combined with --rollback")
         query["rollback"] = "previous"
     before = copy.deepcopy(service["Spec"])
+    _refuse_unset_variables(before, parsed)
     apply_update_flags(service["Spec"], parsed)
     if parsed.has("replicas"):
         refuse_manual_count(before, service["Spec"])
@@ -100,18 +103,32 @@ def update(parsed: ParsedArgs) -> int:
     echo(reference)
     if waits:
         with warn_of_late_conflicts(client, watched, known):
-            _wait(client, reference, parsed)
+            _wait(client, reference, service["Spec"], parsed)
     return 0
 
 
-def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
+def _wait(client: Client, reference: str, spec: Spec, parsed: ParsedArgs) -> None:
     from swarmpy.cli.commands.service.progress import wait_for_service
 
     rolled_back = wait_for_service(
         client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")
     )
-    if rolled_back and parsed.get_bool("fail-on-rollback"):
+    # Docker exits with 0 after a rollback that the user has configured.
+    is_default = ROUTES_LABEL in (spec.get("Labels") or {}) and not get_field(spec, _FAILURE_ACTION)
+    if rolled_back and (parsed.get_bool("fail-on-rollback") or is_default):
         raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
+
+
+def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:
+    """Raise CommandError if `--env-add NAME` would take a value away, because this shell lacks it."""
+    values = dict(entry.partition("=")[::2] for entry in get_field(spec, f"{_CONTAINER}.Env") or ())
+    for entry in parsed.get_list("env-add"):
+        if "=" not in entry and values.get(entry) and entry not in parsed.get_list("env-rm"):
+            name = escape_control(entry)
+            raise CommandError(
+                f"variable {name} is not set in this shell, but the service has a value for it: set it, or "
+                f"remove it with --env-rm {name}"
+            )
 
 
 def _warn_if_image_is_stale(before: Spec, after: Spec) -> None:

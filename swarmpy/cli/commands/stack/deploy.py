@@ -11,6 +11,7 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli.commands.routes import urls
 from swarmpy.cli.commands.service import image_registry
+from swarmpy.cli.commands.service.outcome import outages_first
 from swarmpy.cli.commands.service.port_conflicts import (
     publishes_ports,
     read_conflicts,
@@ -18,14 +19,16 @@ from swarmpy.cli.commands.service.port_conflicts import (
 )
 from swarmpy.cli.commands.service.rollout import wait_for_services
 from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
-from swarmpy.cli.commands.stack import binds, built_images, external, git, releases, report
+from swarmpy.cli.commands.stack import binds, built_images, external, git, releases, report, variables
 from swarmpy.cli.commands.stack.handlers import check_may_change, list_stack_objects, validate_stack_name
 from swarmpy.cli.commands.stack.report import Step
+from swarmpy.cli.commands.stack.warning_log import WarningLog
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.scope import Scope, is_external
+from swarmpy.compose.variables import lost_variables, names_in_effect
 from swarmpy.model.labels import ROUTES_LABEL
 
 IMAGE_LABEL = "com.docker.stack.image"
@@ -70,10 +73,61 @@ def deploy(parsed: ParsedArgs) -> int:
         stack = compose.convert(project, name)
     except compose.ComposeError as error:
         raise CommandError(str(error)) from None
-    for warning in stack.warnings:
-        warn(f"Warning: {warning}")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
-    check_may_change(client, [name])
+    record = _read_record(client, name, stack)
+    shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
+    with WarningLog(() if shows_all else record.get("warnings", ())) as log:
+        for warning in stack.warnings:
+            log.add(warning)
+        _check_variables(client, project, stack, record, parsed)
+        steps, release, known = _submit(client, project, stack, parsed, log)
+        if parsed.get_bool("plan"):
+            report.print_plan(steps)
+            return 0
+        report.print_steps(steps)
+        report.print_outcome(name, steps)
+        ids = [step["id"] for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+        with outages_first(client, ids):
+            if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
+                releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
+            elif not parsed.get_bool("detach"):
+                _wait(client, steps, known, log, quiet=parsed.get_bool("quiet"))
+                releases.check_outcome(client, name, release)
+    if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
+        urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
+    return 0
+
+
+def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, Any]:
+    """Return the stack's history, or {} from a daemon before 0.3.0. Without an answer, print the warnings."""
+    try:
+        check_may_change(client, [name])
+        record: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
+    except CommandError as error:
+        if isinstance(error, ApiError) and error.status == 404:
+            return {}
+        for warning in stack.warnings:
+            warn(f"Warning: {warning}")
+        raise
+    return record
+
+
+def _check_variables(
+    client: Client, project: compose.Project, stack: compose.Stack, record: dict[str, Any], parsed: ParsedArgs
+) -> None:
+    if all(use.is_set for use in project.variables):
+        return
+    name, recorded = parsed.args[0], record.get("variables")
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
+    lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
+    variables.check(lost, parsed.get_list("allow-unset"), plan=parsed.get_bool("plan"))
+
+
+def _submit(
+    client: Client, project: compose.Project, stack: compose.Stack, parsed: ParsedArgs, log: WarningLog
+) -> tuple[list[Step], int | None, list[str]]:
+    """Build, pin and send the stack. Return the steps, the release's number and the known port conflicts."""
+    name, resolve = parsed.args[0], parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     if parsed.get_bool("atomic") or parsed.get_str("message"):
         releases.read_history(client, name)  # an older daemon would ignore both
@@ -85,7 +139,7 @@ def deploy(parsed: ParsedArgs) -> int:
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
     _pin_unbuilt(own, stack.services, resolve, built, reused)
-    request = _request(project, name, stack, auth, parsed)
+    request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
     if built:
         _push(own, name, stack, request, built, parsed)
     known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
@@ -93,30 +147,20 @@ def deploy(parsed: ParsedArgs) -> int:
         _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
     steps, release = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
     steps += _unreported_orphans(deployed, steps)
-    report.print_warnings(stack, steps)
+    report.print_warnings(stack, steps, log)
     _warn_of_paused_updates(existing, steps)
-    if parsed.get_bool("plan"):
-        report.print_plan(steps)
-        return 0
-    own.release_names()
-    report.print_steps(steps)
-    report.print_outcome(name, steps)
-    if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
-        releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
-    elif not parsed.get_bool("detach"):
-        _wait(client, steps, known, quiet=parsed.get_bool("quiet"))
-    if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
-        urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
-    return 0
+    if not parsed.get_bool("plan"):
+        own.release_names()
+    return steps, release, known
 
 
-def _wait(client: Client, steps: list[Step], known: list[str], *, quiet: bool) -> None:
+def _wait(client: Client, steps: list[Step], known: list[str], log: WarningLog, *, quiet: bool) -> None:
     services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
     unchanged = {step["id"] for step in services if step["action"] == "keep"}
     ids = [step["id"] for step in services]
     known += (warning for step in services for warning in step["warnings"])
     with warn_of_late_conflicts(client, ids, known):
-        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged)
+        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged, is_new=log.is_new)
 
 
 def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:
@@ -233,6 +277,7 @@ def _request(
         "Binds": binds.describe(project),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
+        "Variables": names_in_effect(project),
         **git.describe(project.directory),
     }
 

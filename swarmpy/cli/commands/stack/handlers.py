@@ -6,8 +6,10 @@ import re
 import time
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.handlers import print_services
 from swarmpy.cli.commands.service.progress import RUNNING, STATE_ORDER
 from swarmpy.cli.commands.task_table import print_tasks
@@ -16,6 +18,7 @@ from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, is_tcp
+from swarmpy.client.outage import outlast_outage
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"
 
@@ -116,7 +119,8 @@ def remove(parsed: ParsedArgs) -> int:
                     if error.status != 404:
                         failures.append(f"cannot remove {kind} {object_name}: {error.message}")
     for name in names if not parsed.get_bool("detach") and not failures else ():
-        _wait_until_stopped(client, name)
+        outlast_outage(partial(_wait_until_stopped, client, name), warn)
+        wait_for_nodes(client)
     if failures:
         raise CommandError("\n".join(failures))
     return 0

@@ -6,18 +6,20 @@ import sys
 import time
 from typing import Any
 
+from swarmpy.cli.commands.propagation import wait_for_nodes
+from swarmpy.cli.commands.service.outcome import outages_first
 from swarmpy.cli.commands.service.rollout import MAX_REDRAWN_LINES
 from swarmpy.cli.commands.stack import report
-from swarmpy.cli.commands.stack.handlers import validate_stack_name
+from swarmpy.cli.commands.stack.handlers import list_stack_objects, validate_stack_name
+from swarmpy.cli.commands.stack.warning_log import WarningLog
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.client.outage import outlast_outage
 
 Release = dict[str, Any]
-OUTAGE_TIMEOUT = 120.0
-"""Seconds that a wait outlasts without an answer, as during an election or a restart of the daemon."""
 _HEADERS = {
     "Number": "RELEASE",
     "CreatedSince": "CREATED",
@@ -112,7 +114,7 @@ def rollback(parsed: ParsedArgs) -> int:
         raise CommandError(f"{escape_control(error.text)}\n{advice}") from None
     steps, target = [*reply["steps"], *reply["leftovers"]], reply["target"]
     _warn_of_target(target, releases)
-    report.print_warnings(None, steps)
+    report.print_warnings(None, steps, WarningLog())
     if plan or reply["release"]:
         message = f" ({target['message']})" if target["message"] else ""
         echo(
@@ -127,7 +129,9 @@ def rollback(parsed: ParsedArgs) -> int:
     if reply["release"] is None:
         echo(f"Stack {name} already has the specs of release {target['number']}; --to chooses another")
     elif not parsed.get_bool("detach"):
-        _check(name, wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0])
+        ids = [step["id"] for step in steps if step["kind"] == "service"]
+        with outages_first(client, ids):
+            _check(name, wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0])
         echo(f"Release {reply['release']} succeeded: stack {name} is back at release {target['number']}")
     return 0
 
@@ -157,6 +161,19 @@ def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
     )
 
 
+def check_outcome(client: Client, name: str, number: int | None) -> None:
+    """After a deployment's services have converged, raise CommandError if its release has failed all the
+    same. Say what it is waiting for if it has not ended.
+    """
+    listed = _read_patiently(client, name) if number else []
+    for release in (item for item in listed if item["number"] == number):
+        if release["state"] == "failed":
+            _check(name, release)
+        elif release["state"] == "running" and not release.get("awaits_promotion"):
+            waits = "; ".join(f"{service}: {text}" for service, text in release["progress"].items())
+            warn(escape_control(f"Warning: release {number} has not ended ({waits})"))
+
+
 def _check(name: str, release: Release) -> None:
     if release["state"] != "succeeded":
         ending = "failed" if release["state"] == "failed" else "was superseded"
@@ -174,6 +191,8 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
             releases = {item["number"]: item for item in _read_patiently(client, name)}
             if (release := releases.get(number)) is None:
                 raise CommandError(f"release {number} is no longer in the history of stack {name}")
+            if release["state"] == "succeeded" or release.get("awaits_promotion"):
+                _wait_for_nodes(client, name)
             if release["state"] != "running":
                 return release, releases.get(number + 1)
             lines = release["progress"]
@@ -190,12 +209,12 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
 
 
 def _read_patiently(client: Client, name: str) -> list[Release]:
-    deadline = time.monotonic() + OUTAGE_TIMEOUT
-    while True:
-        try:
-            return list(read_history(client, name)["releases"])
-        except CommandError as error:
-            if (isinstance(error, ApiError) and error.status != 503) or time.monotonic() > deadline:
-                advice = f"The leader continues the release: see 'swarmpy stack history {name}'."
-                raise CommandError(f"{error.message}\n{advice}") from None
-        time.sleep(1)
+    try:
+        return list(outlast_outage(lambda: read_history(client, name), warn)["releases"])
+    except CommandError as error:
+        raise CommandError(f"{error.message}\nSee 'swarmpy stack history {name}'.") from None
+
+
+def _wait_for_nodes(client: Client, name: str) -> None:
+    services = outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
+    wait_for_nodes(client, [service["ID"] for service in services])

@@ -8,8 +8,10 @@ from typing import Any
 
 from swarmpy import compose
 from swarmpy.cli.commands.stack.built_images import PUSHED_LABEL
+from swarmpy.cli.commands.stack.warning_log import WarningLog
 from swarmpy.cli.format.human import escape_control
-from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.output import echo
+from swarmpy.model.warning_keys import about
 
 PUSHED_LABEL_PATH = f"TaskTemplate.ContainerSpec.Labels[{PUSHED_LABEL}"
 """Never shown: the label follows the image, and an image that is only planned is not pushed yet."""
@@ -24,11 +26,12 @@ def location_prefix(stack: compose.Stack | None, item: Step) -> str:
     return f"{location}: " if location else ""
 
 
-def print_warnings(stack: compose.Stack | None, steps: list[Step]) -> None:
+def print_warnings(stack: compose.Stack | None, steps: list[Step], log: WarningLog) -> None:
     """Print the steps' warnings, which include the differences that remain."""
     for step in steps:
         for warning in step["warnings"]:
-            warn(f"Warning: {location_prefix(stack, step)}{escape_control(_with_subject(step, warning))}")
+            text = f"{location_prefix(stack, step)}{escape_control(_with_subject(step, warning))}"
+            log.add(about(step["kind"], step["name"], warning), text)
 
 
 def print_steps(steps: list[Step]) -> None:

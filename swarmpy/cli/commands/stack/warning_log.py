@@ -1,0 +1,40 @@
+"""The warnings of a deployment. Those that the last one has printed shrink to one line."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Self
+
+from swarmpy.cli.format.output import warn
+from swarmpy.model.warning_keys import warning_key
+
+
+class WarningLog:
+    """Prints the new warnings at once, and the line about the others when its block ends."""
+
+    def __init__(self, printed_before: Collection[str] = ()) -> None:
+        self._printed_before = printed_before
+        self._repeated: dict[str, str] = {}
+        self.keys: set[str] = set()
+        """The keys of all warnings so far."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if len(self._repeated) > 1:
+            warn(f"{len(self._repeated)} warnings of the last deployment still apply: see --all-warnings")
+        elif self._repeated:
+            warn(*self._repeated.values())
+
+    def is_new(self, warning: str, line: str) -> bool:
+        """Note a warning, which is printed as `line`. Return whether the caller should do that."""
+        self.keys.add(key := warning_key(warning))
+        if key in self._printed_before:
+            self._repeated[key] = line
+        return key not in self._printed_before
+
+    def add(self, warning: str, text: str = "") -> None:
+        """Print a warning if it is new. `text` is its wording for the user, if that differs."""
+        if self.is_new(warning, line := f"Warning: {text or warning}"):
+            warn(line)

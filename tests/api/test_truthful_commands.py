@@ -1,0 +1,93 @@
+"""What `stack deploy` refuses, repeats and waits for, against an in-memory cluster."""
+
+import asyncio
+import sys
+from asyncio.subprocess import PIPE
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.state.changes import Put
+from tests.api.test_releases import finish, stack
+
+FILE = """
+services:
+  db:
+    image: db:1
+    container_name: db
+    links: [db]
+    environment: {PASSWORD: "${PW:-changeme}", VERSION: "%s"}
+"""
+
+
+@pytest.fixture
+def deploy(rig, tmp_path, monkeypatch):
+    state = rig.control.current
+    nodes = [
+        replace(node, description=replace(node.description, feature_level=FEATURE_LEVEL))
+        for node in state.nodes
+    ]
+    rig.control.evolve([*map(Put, nodes), Put(replace(state.cluster, feature_level=FEATURE_LEVEL))])
+
+    async def deploy(*flags, text=FILE % 1, password=None):
+        (file := tmp_path / "compose.yaml").write_text(text)
+        with monkeypatch.context() as patch:
+            if password:
+                patch.setenv("PW", password)
+            result = await stack(
+                rig, "deploy", "-d", "--resolve-image=never", "-c", str(file), *flags, "shop"
+            )
+        await finish(rig)
+        return result
+
+    return deploy
+
+
+async def test_unset_variable_is_refused_until_it_is_confirmed(rig, deploy):
+    await deploy(password="hunter2")
+    before = rig.control.current.service_named("shop_db")
+    code, text = await deploy()
+    assert (code, rig.control.current.service_named("shop_db")) == (1, before)
+    assert "compose.yaml:7: variable PW is not set, but service shop_db was deployed with a value" in text
+    assert "--allow-unset PW" in text
+    assert "hunter2" not in f"{text}{list(rig.control.current.releases)}"
+    assert (await deploy("--allow-unset", "PW"))[0] == 0
+    assert (await deploy(text=FILE % 2))[0] == 0, "the confirmation lasts"
+    assert (await stack(rig, "rollback", "-d", "--to", "1", "shop"))[0] == 0
+    assert (await deploy())[0] == 1, "the rollback has brought the value back"
+
+
+async def test_env_add_takes_no_value_away(rig, deploy):
+    await deploy(password="hunter2")
+    command = ("-m", "swarmpy", "-H", f"unix://{rig.socket}", "service", "update", "--env-add", "PASSWORD")
+    process = await asyncio.create_subprocess_exec(sys.executable, *command, "-d", "shop_db", stderr=PIPE)
+    assert b"remove it with --env-rm PASSWORD" in (await process.communicate())[1]
+    assert "PASSWORD=hunter2" in rig.control.current.service_named("shop_db").spec
+
+
+async def test_repeated_warnings_shrink_to_one_line(deploy):
+    def warnings(text):
+        return [line for line in text.splitlines() if line.startswith("Warning") or "--all-warnings" in line]
+
+    assert len(warnings((await deploy())[1])) == 2
+    *new, repeated = warnings((await deploy(text="\n\n" + FILE % "2$NOT_SET"))[1])
+    assert ["variable NOT_SET is not set" in line for line in new] == [True]
+    assert repeated == "2 warnings of the last deployment still apply: see --all-warnings"
+    assert len(warnings((await deploy("--all-warnings"))[1])) == 2
+
+
+async def test_propagation_names_the_nodes_that_are_behind_and_the_release_that_is_ending(rig, deploy):
+    await deploy()
+    service = rig.control.current.service_named("shop_db")
+    release = next(iter(rig.control.current.releases))
+    rig.control.evolve([Put(replace(release, state="running"))])
+
+    async def one_behind(version):
+        first, *others = rig.control.current.nodes
+        return {first.id: version - 1} | {node.id: version for node in others}
+
+    rig.control.applied_versions = one_behind
+    _, reply = await rig.call("POST", "/swarmpy/v1/progress", {"Services": [service.id], "Propagation": 0})
+    assert reply["propagation"]["behind"] == [next(iter(rig.control.current.nodes)).hostname]
+    assert reply["propagation"]["ending_releases"] == ["shop"]
