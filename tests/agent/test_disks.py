@@ -95,6 +95,14 @@ async def test_a_cleanup_stops_below_the_mark_and_a_restart_forgets_nothing(host
     assert [report and report.level for report in host.reports] == ["filling", None]
 
 
+async def test_an_incomplete_listing_removes_no_other_image(host: Host) -> None:
+    await host.pull(*"ab")
+    hidden = host.present.pop("a")
+    assert await host.prune("b:latest") == ""
+    host.present["a"] = hidden
+    assert await host.prune("b:latest") == "", "it may be the user's by now"
+
+
 async def test_an_image_that_a_task_asks_for_during_the_cleanup_stays(host: Host) -> None:
     await host.pull(*"abc")
     host.on_removal = lambda: host.pull("b")

@@ -219,6 +219,25 @@ def test_only_copy_is_removed_only_with_force_and_an_old_one_used_only_on_reques
     db.run(scenario)
 
 
+def test_volume_that_one_listing_lacks_is_not_removed_unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
+    db, find = Database(), SimVolumes.find
+
+    async def nothing_once(_volumes: SimVolumes, _name: str = "") -> list[LocalVolume]:
+        monkeypatch.setattr(SimVolumes, "find", find)
+        return []
+
+    async def scenario() -> None:
+        await db.deploy()
+        content = db.box(db.source).volumes.content
+        content["other"] = b"exists nowhere else"
+        monkeypatch.setattr(SimVolumes, "find", nothing_once)
+        with pytest.raises(Unavailable, match="try again"):
+            await db.operate(lambda operations: operations.remove("other", db.nodes[db.source]))
+        assert "other" in content
+
+    db.run(scenario)
+
+
 def test_full_disk_ends_a_move_and_restarts_the_task() -> None:
     db = Database()
 

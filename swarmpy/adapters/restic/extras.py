@@ -108,8 +108,7 @@ def _walk(directory: int, prefix: str = "", *, live: bool = False) -> Iterator[t
     """Yield the directory and all that is below it."""
     yield _describe(directory, ".", f"{prefix}.", info := os.fstat(directory)), info
     for name in sorted(os.listdir(directory)):
-        if len(os.fsencode(path := prefix + name)) > MAX_PATH_BYTES:
-            sys.exit(f"restic cannot restore a path of over {MAX_PATH_BYTES} bytes: shorten {path[:80]!a}...")
+        path = prefix + name
         try:
             if stat.S_ISDIR((info := os.lstat(name, dir_fd=directory)).st_mode):
                 with mirror.opened(name, mirror.DIRECTORY, directory) as inner:
@@ -126,6 +125,10 @@ def scan(root: int, *, live: bool) -> Extras:
     extras = Extras([], live=live)
     linked: dict[tuple[int, int], Entry | None] = {}
     for entry, info in _walk(root, live=live):
+        if len(unquote_to_bytes(entry.paths[0])) > MAX_PATH_BYTES:
+            sys.exit(
+                f"restic cannot restore a path of over {MAX_PATH_BYTES} bytes: shorten {entry.paths[0][:80]}"
+            )
         if (inode := (info.st_dev, info.st_ino)) in linked:
             if first := linked[inode]:
                 first.paths += entry.paths

@@ -112,17 +112,29 @@ class VolumeOperations:
         """Remove a volume that no task uses, and its record. Data that exists nowhere else needs `force`."""
         state = await self._control.read_state()
         _check_removable(state, name, node, force=force)
-        if not force and not is_superseded(state, state.volume_on(name, node.id)):
+        may_remove = force or is_superseded(state, state.volume_on(name, node.id))
+        if not may_remove:
             for volume in await find_volumes(self._control.open_stream, node, name, survey=(name,)):
                 _check_no_data(state, volume, node)
+                may_remove = True
         lease = self._lease((name,), [node], "its removal")
-        async with lease.held(), self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
+        async with lease.held():
             try:
-                await expect(stream, "end")
+                await self._delete(name, node, may_remove=may_remove)
             except NotFound:
                 if state.volume_on(name, node.id) is None:  # otherwise only the record was left
                     raise
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
+
+    async def _delete(self, name: str, node: Node, *, may_remove: bool) -> None:
+        """A volume that was not listed was not checked. The Engine leaves out those of a failing plugin."""
+        if may_remove:
+            async with self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
+                await expect(stream, "end")
+        elif await find_volumes(self._control.open_stream, node, name):
+            raise Unavailable(f"node {node.hostname} did not list volume {name} at first: try again")
+        else:
+            raise NotFound(f"volume {name} not found on node {node.hostname}")
 
     async def use(self, name: str, node: Node) -> None:
         """Make the node's copy the current one. The first slots that use another copy restart on it, and
