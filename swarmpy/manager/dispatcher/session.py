@@ -17,7 +17,7 @@ from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import features
 from swarmpy.plan.disks import settings as disks
-from swarmpy.plan.volumes.affinity import exclusive_volumes
+from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
 from swarmpy.state.snapshot import ClusterState
@@ -58,7 +58,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         generic=task.generic,
         job=bool(task.job),
         node_networks=tuple(node_local),
-        exclusive_volumes=tuple(sorted(exclusive_volumes(state, service, task))),
+        exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
         marks=start_marks(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         rotate_logs=disks.rotates_logs(state),

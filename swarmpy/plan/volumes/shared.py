@@ -40,6 +40,20 @@ def may_overlap(state: ClusterState, service: Service | None, task: Task) -> boo
     return service is not None and bool(service.shared_names) and not exclusive_volumes(state, service, task)
 
 
+def guarded_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
+    """Return the single-writer volumes for which the task's agent awaits every stopping writer. It cannot
+    tell those of a service that shares the volume, so such a volume is left to the planners.
+    """
+    return {
+        name
+        for name in exclusive_volumes(state, service, task)
+        if not any(
+            volume.writable and name in other.shared_names
+            for other, volume in sharers(state.services).get(name, ())
+        )
+    }
+
+
 def current_copies(state: ClusterState, name: str) -> list[Volume]:
     """Return the copies that hold the volume's data. If there are several, the data is split."""
     copies = [item for item in state.volumes_named(name) if is_local(item)]

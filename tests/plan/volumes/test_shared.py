@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan import stack as stacks
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.affinity import exclusive_volumes
+from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.state.changes import Put
 from tests.plan.harness import make_node
 from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
@@ -73,6 +74,15 @@ def test_nobody_waits_for_a_stopping_task_on_a_shared_volume(cluster):
     update("worker", worker(image="worker:2"))
     assert [task.node_id for task in cluster.slots("web")] == [first.node_id] * 2
     assert {task.node_id for task in cluster.slots("worker")} == {first.node_id}
+
+
+def test_agent_does_not_hold_the_worker_back_for_a_stopping_web_task(cluster):
+    cluster.deploy(worker())
+    [task] = cluster.slots("worker")
+    assert guarded_volumes(cluster.state, cluster.service("worker"), task) == {"media"}
+    cluster.deploy(web())
+    assert guarded_volumes(cluster.state, cluster.service("worker"), task) == set()
+    assert exclusive_volumes(cluster.state, cluster.service("worker"), task) == {"media"}
 
 
 def test_new_routed_service_with_replicas_shares_its_volume_for_good(cluster):
