@@ -122,6 +122,7 @@ missing_packages() {
     has modprobe || echo kmod
     has rsync || echo rsync
     has restic || echo restic
+    has rclone || echo rclone
     has ssh || echo openssh-client
     has haproxy || echo haproxy
     if ! grep -qs '/wireguard\.ko' "/lib/modules/$(uname -r)"/modules.dep "/lib/modules/$(uname -r)"/modules.builtin; then

@@ -37,6 +37,7 @@ missing_packages() {
     static_busybox || echo busybox-static
     has rsync || echo rsync
     has restic || echo restic
+    has rclone || echo rclone
     has haproxy || echo haproxy
     has wireguard-go || echo wireguard-go
     has_library libnftables.so.1 || echo libnftables1

@@ -51,6 +51,7 @@ class Observed:
     gnu_tar: bool = True
     rsync: bool = True
     restic: bool = True
+    rclone: bool = True
     haproxy: bool = True
     wireguard: bool = True
     """Whether the kernel has WireGuard, or wireguard-go is installed."""
@@ -227,6 +228,9 @@ def _restic(seen: Observed) -> Iterator[Finding]:
             f"{restic.REQUIREMENT} is not installed, so this node can neither take nor restore snapshots"
         )
         yield Finding("restic", "warning", message, "Install the package restic.")
+    if not seen.rclone:
+        message = "rclone is not installed, so this node could take no snapshots as the leader"
+        yield Finding("rclone", "warning", message, "Install the package rclone.")
 
 
 def _builder(seen: Observed) -> Iterator[Finding]:

@@ -128,6 +128,7 @@ class Manager:
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         parts = ManagerParts(self._node_id, log, store, self._writer, self.control, transport, clock)
         self._notifications = Notifications(parts, notifications) if notifications else None
+        self._restic = restic
         self._take_snapshots = partial(
             take_snapshots, store, self._streams.open, submit, restic, blobs, clock, entropy
         )
@@ -320,7 +321,8 @@ class Manager:
                 volumes = self._store, self._streams.open, self._writer.submit
                 group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
                 group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
-                group.create_task(VolumeRestorer(*volumes, self._writer.now).run(), name="volume-restorer")
+                restorer = VolumeRestorer(*volumes, self._writer.now, self._restic)
+                group.create_task(restorer.run(), name="volume-restorer")
                 group.create_task(self._take_snapshots(), name="snapshots")
                 releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
                 group.create_task(releases.run(), name="releases")

@@ -720,7 +720,11 @@ class RecordSnapshot(Command, frozen=True, kw_only=True, tag="record-snapshot"):
     snapshot: Snapshot
 
 
-SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot
+class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshots"):
+    """Stop giving the repository's credentials to the workers that can do without. The leader sends it."""
+
+
+SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
 
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
 

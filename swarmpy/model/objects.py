@@ -139,13 +139,16 @@ class Repository(StrictStruct, frozen=True, kw_only=True):
     ca_bundle: str = ""
 
     def __repr__(self) -> str:
-        return f"Repository(location={self.location!r})"
+        return f"Repository(location={self.location.rpartition('@')[2]!r})"
 
     @property
     def secrets(self) -> list[str]:
         """The values that no message may contain."""
         private = (value for name, value in self.env.items() if name != "AWS_DEFAULT_REGION")
-        return [value for value in (self.password.strip(), *private) if value]
+        login = (
+            self.location.rpartition("@")[0].rpartition(":")[2] if self.location.startswith("rest:") else ""
+        )
+        return [value for value in (self.password.strip(), login, *private) if value]
 
 
 class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
@@ -169,6 +172,8 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """Whether the cluster was restored. The original may still be using the repository."""
     verify_weeks: int = 0
     """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
+    legacy_nodes: tuple[str, ...] | None = None
+    """The IDs of the nodes with 0.3.0 that still get the credentials; None while all nodes do."""
 
 
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
@@ -959,6 +964,8 @@ class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
     """The last failure or why there is no target, and the name of its class in model/errors.py."""
     failed_on: tuple[str, ...] = ()
     """The targets of the latest attempts that failed, oldest first."""
+    directory: str = ""
+    """Where the snapshot is, as in `SavedVolume`."""
 
 
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
@@ -1209,6 +1216,8 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     error: str = ""
     retired: bool = False
     """Whether it is no longer part of snapshots, because it was removed or excluded, or its node was."""
+    directory: str = ""
+    """Where the snapshot is, as in `SavedVolume`."""
 
 
 SnapshotState = Literal["queued", "running", "complete", "partial", "failed"]

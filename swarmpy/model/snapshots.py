@@ -1,7 +1,9 @@
-"""The layout of a cluster's snapshots in a restic repository; see docs/design/snapshots.md.
+"""The layout of a cluster's snapshots in restic repositories; see docs/design/snapshots.md.
 
 A snapshot consists of restic snapshots of volumes and of the cluster state, and of a manifest that lists
 them. The manifest is written last. A restic snapshot that no manifest lists may be incomplete.
+
+Each volume of each node has a repository of its own, in a directory of the main one. 0.3.0 used only that.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import re
 
 import msgspec
 
-from swarmpy.model.objects import VolumeUser
+from swarmpy.model.objects import Repository, VolumeUser
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
 
@@ -21,6 +23,34 @@ DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
 SHORT_ID_LENGTH = 8
+RESTIC_ID = re.compile(r"[0-9a-f]{64}")
+SCRATCH = "scratch"
+"""The directory of the repositories that last for one test or restore."""
+_VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}){3}")
+
+
+def cluster_directory(cluster_id: str) -> str:
+    """Return the directory that has the repositories of a cluster's volumes."""
+    return f"volumes/{cluster_id}"
+
+
+def volume_directory(cluster_id: str, node_id: str, name: str) -> str:
+    """Return the directory of a volume's repository. Check it, if the name is a node's word.
+
+    The name does not come last, because rclone would take a directory `data` for a repository's packs.
+    """
+    return f"{cluster_directory(cluster_id)}/{name}/{node_id}"
+
+
+def is_volume_directory(directory: str) -> bool:
+    """Return whether this has the form of a volume's directory, and so leads nowhere else."""
+    return _VOLUME_DIRECTORY.fullmatch(directory) is not None
+
+
+def within(storage: Repository, directory: str) -> Repository:
+    """Return the repository in a directory of the main one, or for "" that itself."""
+    location = f"{storage.location.rstrip('/')}/{directory}" if directory else storage.location
+    return msgspec.structs.replace(storage, location=location)
 
 
 def host_of(cluster_id: str) -> str:
@@ -58,6 +88,8 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     time: int
     host: str
     tags: tuple[str, ...] = ()
+    directory: str = ""
+    """Of its repository, or "" for the main one."""
 
     def values(self, key: str) -> list[str]:
         """Return the values of its tags of the form KEY=VALUE."""
@@ -82,6 +114,8 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, str] = {}
     users: tuple[VolumeUser, ...] = ()
     mark: Mark | None = None
+    directory: str = ""
+    """Of the repository that has `restic_id`, within the main one; "" for the main one itself."""
 
 
 class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):

@@ -88,6 +88,7 @@ TRAFFIC_CHECKS = Feature("updates that are judged by their requests", 3)
 VOLUME_CHOICES = Feature("records of the choice among diverged copies", 3)
 ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 VOLUME_LINEAGE = Feature("records of a volume's earlier copies", 3)
+ISOLATED_SNAPSHOTS = Feature("snapshots with a repository for each volume", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
 LABEL_FEATURES = {
@@ -158,6 +159,7 @@ _COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
     commands.UpdateGrants: USERS,
     commands.ConfigureSnapshots: SNAPSHOTS,
     commands.StartSnapshot: SNAPSHOTS,
+    commands.IsolateSnapshots: ISOLATED_SNAPSHOTS,
     commands.UpdateAcme: CERTIFICATES,
     commands.CreateInternalCA: CERTIFICATES,
     commands.RecordCertificate: CERTIFICATES,
@@ -186,6 +188,10 @@ def used_by_command(command: commands.AnyCommand) -> list[Feature]:
             return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
         case commands.ConfigureSnapshots() if command.settings and command.settings.verify_weeks:
             return [VERIFY_WEEKS]
+        case commands.ConfigureSnapshots() if command.settings and command.settings.legacy_nodes is not None:
+            return [ISOLATED_SNAPSHOTS]
+        case commands.RestoreVolumes() if any(restore.directory for restore in command.restores.values()):
+            return [ISOLATED_SNAPSHOTS]
         case commands.CreateNetwork() if network_view(command.spec).node_local:
             return [NODE_NETWORKS]
         case commands.UpdateAcme() if command.agreed or command.eab_kid:

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import Lock, ResticSnapshot
+from swarmpy.ports.gateway import Gateway
 
 
 class ResticError(Exception):
@@ -44,6 +45,10 @@ class Restic(Protocol):
     They remove the locks of this node's ended processes and those older than 30 minutes, and wait a while for
     others.
     """
+
+    @property
+    def gateway(self) -> Gateway:
+        """The way to the storage for nodes that have no credentials."""
 
     async def init(self, repository: Repository) -> None:
         """Create the repository."""
@@ -119,4 +124,16 @@ class Restic(Protocol):
         """Return whether a process of this node made the lock, and has ended."""
 
     async def unlock(self, repository: Repository, lock: Lock) -> None:
-        """Remove the locks of one of swarmpy's processes, which must have ended."""
+        """Remove old locks, and those of one of swarmpy's processes, which must have ended."""
+
+    async def master_key(self, repository: Repository) -> bytes:
+        """Return the keys that encrypt the repository, as JSON."""
+
+    async def change_password(self, repository: Repository, new: str) -> None:
+        """Replace the repository's password."""
+
+    async def copy(self, repository: Repository, snapshot: str, location: str) -> None:
+        """Copy a snapshot to the repository at `location`, which the same credentials open."""
+
+    async def has_duplicates(self, repository: Repository) -> bool:
+        """Return whether the index lists a blob more than once."""

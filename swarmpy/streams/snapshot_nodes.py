@@ -7,13 +7,17 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Node, Repository
 from swarmpy.model.snapshots import SHORT_ID_LENGTH
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.snapshots.manifest import NOT_SHARED, by_short_id
+from swarmpy.ports.gateway import Gateway
 from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.snapshot_gateway import granted, with_cause
 from swarmpy.streams.snapshot_repository import tolerant_listing
 from swarmpy.streams.volume_copy import OpenStream
 
@@ -30,11 +34,7 @@ async def probe_repository(
     written: dict[str, str] = {}
 
     async def ask(node: Node) -> str:
-        async with (
-            asyncio.timeout(PROBE_TIMEOUT),
-            open_stream(node, ss.PROBE, msgspec.to_builtins(params)) as stream,
-        ):
-            written[node.id] = msgspec.convert((await stream.recv()).get("end"), str)[:SHORT_ID_LENGTH]
+        written[node.id] = await _probe(open_stream, node, params)
         return ""
 
     problems = await ask_each(nodes, ask)
@@ -42,6 +42,34 @@ async def probe_repository(
     ours = [item.id for item in present.values() if params.snapshot_id in item.values("snapshot")]
     await _forget(restic, params.repository, ours)
     return problems | {node_id: NOT_SHARED for node_id, key in written.items() if key not in present}
+
+
+async def probe_gateway(
+    open_stream: OpenStream, gateway: Gateway, nodes: Sequence[Node], params: ss.ProbeParams
+) -> dict[str, str]:
+    """Have each node write to a scratch repository through this manager. Returns as `probe_repository`."""
+    await gateway.check(params.repository)
+    if not nodes:
+        return {}
+
+    async def ask(node: Node) -> str:
+        async with granted(open_stream, gateway, node, [grant]) as (access,):
+            try:
+                await _probe(open_stream, node, replace(params, repository=access.repository))
+            except FailedPrecondition as error:
+                return with_cause(error.message, access)
+        return ""
+
+    async with gateway.scratch(params.repository, params.snapshot_id) as grant:
+        return await ask_each(nodes, ask)
+
+
+async def _probe(open_stream: OpenStream, node: Node, params: ss.ProbeParams) -> str:
+    async with (
+        asyncio.timeout(PROBE_TIMEOUT),
+        open_stream(node, ss.PROBE, msgspec.to_builtins(params)) as stream,
+    ):
+        return msgspec.convert((await stream.recv()).get("end"), str)[:SHORT_ID_LENGTH]
 
 
 async def _forget(restic: Restic, repository: Repository, probes: Sequence[str]) -> None:

@@ -162,7 +162,8 @@ def test_application_is_served_again_from_the_repository_and_its_password(reposi
     assert "Autolock is on" in printed
     assert "waiting: no node can take volume app_data" in printed
     assert "could not be restored from its snapshot yet" in explained
-    plain = ("restic", "--no-cache", "--repo", *repository)
+    (own,) = Path(repository[0]).glob("volumes/*/app_data/*")
+    plain = ("restic", "--no-cache", "--repo", own, *repository[1:])
     subprocess.run(
         [*plain, "restore", "--tag=volume=app_data", "--target", tmp_path / "out", "latest"], check=True
     )

@@ -46,9 +46,10 @@ def snapshot(cluster, *args, check=True):
     return cluster.swarmpy("snapshot", *args, check=check, seconds=200)
 
 
-def restic(directory, *args):
-    """Run plain restic."""
-    env = {"RESTIC_PASSWORD": servers.PASSWORD, "RESTIC_REPOSITORY": str(directory / "repository")}
+def restic(directory, *args, volume=""):
+    """Run plain restic on the main repository, or on that of a volume."""
+    (location,) = directory.glob(f"repository/volumes/*/{volume}/*" if volume else "repository")
+    env = {"RESTIC_PASSWORD": servers.PASSWORD, "RESTIC_REPOSITORY": str(location)}
     return subprocess.check_output(["/usr/bin/restic", "--no-cache", *args], env=env, text=True)
 
 
@@ -84,11 +85,9 @@ def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
 
     created = snapshot(cluster, "create").stdout
     assert "is complete" in created, created
-    a, b = (
-        int(restic(tmp_path, "dump", "--tag", f"volume=pair-{name}", "latest", "/_data/n")) for name in "ab"
-    )
+    a, b = (int(restic(tmp_path, "dump", "latest", "/_data/n", volume=f"pair-{name}")) for name in "ab")
     assert a - b in (0, 1)
-    assert restic(tmp_path, "dump", "--tag", "volume=dump", "latest", "/_data/file") == "dumped\n"
+    assert restic(tmp_path, "dump", "latest", "/_data/file", volume="dump") == "dumped\n"
     assert last_snapshots(cluster)["cache"] == "excluded"
 
     cluster.exec_on("w1", "touch", "/var/lib/docker/volumes/dump/_data/broken")
@@ -98,10 +97,8 @@ def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
     assert "failed" in last_snapshots(cluster)["dump"]
     assert "failed" not in last_snapshots(cluster)["pair-a"]
     stored = json.loads(restic(tmp_path, "snapshots", "--json"))
-    volumes = [tag for item in stored for tag in item.get("tags", ()) if tag.startswith("volume=")]
-    assert (volumes.count("volume=dump"), volumes.count("volume=pair-a")) == (1, 2), (
-        "the last complete one too"
-    )
+    kept = [json.loads(restic(tmp_path, "snapshots", "--json", volume=name)) for name in ("dump", "pair-a")]
+    assert list(map(len, kept)) == [1, 2], "the last complete one too"
     assert "other" in {item["hostname"] for item in stored}
     assert "without errors" in snapshot(cluster, "verify").stdout
 
@@ -113,17 +110,19 @@ def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
     assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]], "no health check failed"
 
 
-def test_a_path_that_is_a_separate_copy_on_one_node_is_refused(cluster, configure, tmp_path):
+def test_a_path_that_is_a_separate_copy_on_one_manager_is_refused(cluster, configure, tmp_path):
     configure(repository := servers.path_repository(tmp_path))
     subprocess.run(["cp", "-a", repository.location, tmp_path / "copy"], check=True)
-    cluster.exec_on("w1", "mount", "--bind", str(tmp_path / "copy"), repository.location)
+    for node in ("m2", "w1"):
+        cluster.exec_on(node, "mount", "--bind", str(tmp_path / "copy"), repository.location)
     try:
         refused = snapshot(cluster, "configure", "--test", check=False)
     finally:
-        cluster.exec_on("w1", "umount", repository.location)
+        for node in ("m2", "w1"):
+            cluster.exec_on(node, "umount", repository.location)
     assert refused.returncode == 1
-    assert "w1: what the node stored is not in the repository" in refused.stderr
-    assert "w2:" not in refused.stderr
+    assert "m2: what the node stored is not in the repository" in refused.stderr
+    assert "w1:" not in refused.stderr, "a worker does not use the path"
 
 
 @pytest.mark.parametrize(

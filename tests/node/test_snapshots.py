@@ -8,6 +8,7 @@ import hashlib
 import json
 from contextlib import asynccontextmanager
 from itertools import count
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -25,10 +26,12 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Lock, Manifest, ResticSnapshot, process_name
-from swarmpy.plan.snapshots import schedule, status, verification
+from swarmpy.plan.problems.snapshots import snapshot_problems
+from swarmpy.plan.snapshots import isolation, schedule, status, verification
 from swarmpy.ports.live_volumes import Writer
 from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.sim.fakes.dependencies import SimDependencies
+from swarmpy.sim.fakes.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_volumes import NAMES, Database
@@ -86,9 +89,10 @@ class Cluster(Database):
     def __init__(self, monkeypatch):
         self.stored, self.files, self.live, self.freezes = {}, {}, {}, []
         self.reachable, self._numbers = True, count()
+        self.gateway = SimGateway(self.stored)
         self.held = []
         self.alive = []
-        self.parts = []
+        self.parts = {}
         self.listing = lambda complete: complete
         self.copy_seconds = {"w1": 1, "w2": 2}
         find = SimVolumes.find
@@ -106,10 +110,10 @@ class Cluster(Database):
             monkeypatch.setattr(SimDependencies, name, property(get, lambda *_: None), raising=False)
         super().__init__(size=10)
 
-    async def _store(self, host, tags, time=0):
+    async def _store(self, host, tags, time=0, directory=""):
         await self._request()
         key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
-        self.stored[key] = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags))
+        self.stored[key] = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory)
         return Saved(key, 10, 1)
 
     async def _request(self):
@@ -120,8 +124,8 @@ class Cluster(Database):
     async def save_cluster(self, *_, host, tags, **__):
         return ((await self._store(host, tags)).id,), ()
 
-    async def backup(self, *_, host, tags, **__):
-        return await self._store(host, tags)
+    async def backup(self, repository, *_, host, tags, **__):
+        return await self._store(host, tags, directory=self.gateway.directory(repository))
 
     async def backup_stream(self, _repository, _name, chunks, *, host, tags, time=0):
         saved = await self._store(host, tags, time)
@@ -130,7 +134,7 @@ class Cluster(Database):
 
     async def snapshots(self, _repository, _host):
         await self._request()
-        return self.listing(list(self.stored.values()))
+        return self.listing([item for item in self.stored.values() if not item.directory])
 
     async def locks(self, _repository):
         return list(self.held)
@@ -141,8 +145,8 @@ class Cluster(Database):
     async def unlock(self, _repository, lock):
         self.held.remove(lock)
 
-    async def check(self, _repository, _progress, part):
-        self.parts.append(part)
+    async def check(self, repository, _progress, part):
+        self.parts.setdefault(repository.location, []).append(part)
 
     async def dump(self, _repository, key, _path):
         yield self.files[key]
@@ -155,6 +159,9 @@ class Cluster(Database):
             await self._request()
             del self.stored[key]
             self.check_manifests()
+
+    async def has_duplicates(self, _repository):
+        return False
 
     async def prune(self, _repository):
         await self._request()
@@ -429,7 +436,74 @@ def test_the_leader_reads_a_part_back_each_week(db, monkeypatch):
         await db.configure(verify_weeks=2)
         await db.snapshot()
         await asyncio.sleep(130)
-        assert sorted(db.parts[:2]) == [(1, 2), (2, 2)]
+        assert [sorted(parts[:2]) for parts in db.parts.values()] == [[(1, 2), (2, 2)]] * (1 + len(NAMES))
 
     monkeypatch.setattr(verification, "WEEK", 60 * 10**9)
+    db.run(scenario)
+
+
+def record_credentials(db):
+    """Return a set that collects the workers to which a message with the repository's credentials is sent."""
+    informed = set()
+
+    def inspect(_source, target, body):
+        if any(text in repr(body) for text in ("'secret'", "/backups")):
+            informed.update(name for name, box in db.stage.machines.items() if box.host == target)
+
+    db.stage.net.on_message = inspect
+    return informed
+
+
+def test_no_worker_is_sent_the_credentials(db):
+    async def scenario():
+        await db.deploy()
+        informed = record_credentials(db)
+        await db.configure()
+        assert (await db.snapshot()).state == "complete"
+        assert informed.isdisjoint({"w1", "w2"})
+        (manifest,) = db.check_manifests()
+        root, node = f"volumes/{manifest.cluster_id}", db.nodes[db.source].id
+        assert [one.directory for one in manifest.volumes] == [f"{root}/{name}/{node}" for name in NAMES]
+
+    db.run(scenario)
+
+
+@pytest.mark.slow
+def test_a_worker_with_0_3_keeps_its_snapshots_until_it_is_upgraded_and_cannot_go_back(db, monkeypatch):
+    async def snapshot_with_version(level):
+        levels[db.source] = level
+        informed = record_credentials(db)
+        assert (await db.snapshot()).state == "complete"
+        (manifest,) = db.check_manifests()
+        assert len(db.stored) == 1 + len(manifest.restic_ids), "both layouts expire by the one policy"
+        warned = any(one.subject == "credentials" for one in snapshot_problems(await facts()))
+        return informed & {"w1", "w2"}, {bool(one.directory) for one in manifest.volumes}, warned
+
+    async def facts():
+        return SimpleNamespace(state=await db.state(), wall=db.now())
+
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        assert await snapshot_with_version(2) == ({db.source}, {False}, True)
+        assert await snapshot_with_version(3) == (set(), {True}, False)
+        assert await snapshot_with_version(2) == (set(), {True}, False)
+
+    levels = {}
+    monkeypatch.setattr(isolation, "_is_legacy", lambda node: levels.get(node.hostname) == 2)
+    db.run(scenario)
+
+
+def test_an_upgraded_cluster_whose_leader_lacks_rclone_still_takes_snapshots(db):
+    async def missing(_storage):
+        raise ResticError("rclone is not installed")
+
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        assert (await db.snapshot()).state == "complete"
+        (problem,) = snapshot_problems(SimpleNamespace(state=await db.state(), wall=db.now()))
+        assert problem.fix.startswith("install rclone")
+
+    db.gateway.check = missing
     db.run(scenario)

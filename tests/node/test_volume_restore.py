@@ -15,6 +15,7 @@ from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.volumes import sources
 from swarmpy.ports.restic import ResticError
 from swarmpy.sim.fakes.dependencies import SimDependencies
+from swarmpy.sim.fakes.gateway import SimGateway
 from tests.node.test_volumes import NAMES, Database
 
 
@@ -24,11 +25,13 @@ class Backups(Database):
     def __init__(self, monkeypatch):
         super().__init__(size=10)
         self.saved, self.broken = {}, False
+        self.gateway = SimGateway({})
         monkeypatch.setattr(
             SimDependencies, "restic", property(lambda _: self, lambda *_: None), raising=False
         )
 
-    async def restore(self, _repository, snapshot, target):
+    async def restore(self, repository, snapshot, target):
+        assert self.gateway.directory(repository), "a worker reads through the gateway"
         stagings = (item for box in self.stage.machines.values() for item in box.volumes.staging)
         staging = next(item for item in stagings if item.path == target)
         staging.data = b"torn"

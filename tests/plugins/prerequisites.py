@@ -127,7 +127,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
     "browser": lambda: missing_programs(chromium="chromium"),
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
-    "restic": lambda: missing_programs(restic="restic"),
+    "restic": lambda: missing_programs(restic="restic", rclone="rclone"),
     "wireguard": lambda: _root() or missing_programs(**{"wireguard-go": "wireguard-go"}),
     "s3": _s3,
     "ssh": lambda: _root() or missing_programs(ssh="openssh-client", sshd="openssh-server"),

@@ -16,8 +16,8 @@ from swarmpy.lab.layout import Lab
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
 
-COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c"}
-STATES = {version: Path(__file__).with_name(f"state-{version}.tar.gz") for version in COMMITS}
+COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c", "0.3.0": "cf81b21"}
+STATES = {version: Path(__file__).with_name(f"state-{version}.tar.gz") for version in ("0.1.0", "0.2.0")}
 BACKUP, PASSPHRASE = Path(__file__).with_name("cluster-0.2.0.backup"), "written by 0.2.0"
 
 

@@ -9,7 +9,7 @@ import secrets
 import shutil
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -18,11 +18,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from swarmpy.adapters.restic import exact, extras
-from swarmpy.adapters.restic.process import LockedError, Process, is_running, read_line, run
+from swarmpy.adapters.restic.gateway import RcloneGateway
+from swarmpy.adapters.restic.process import LockedError, Process, is_running, memory_file, read_line, run
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, Lock, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
 from swarmpy.ports import MAX_CHUNK_BYTES
+from swarmpy.ports.gateway import Gateway
 from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
 
 T = TypeVar("T")
@@ -115,7 +117,8 @@ def _snapshot_path(path: str) -> str:
 
 
 def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
-    return ["backup", "--json", f"--host={host}", *(f"--tag={tag}" for tag in tags)]
+    """restic has a cache for each repository. Those unused for 30 days are removed on the way."""
+    return ["backup", "--json", "--cleanup-cache", f"--host={host}", *(f"--tag={tag}" for tag in tags)]
 
 
 def _stall_error(restic: Process) -> ResticError:
@@ -155,6 +158,7 @@ class ResticCommands:
     def __init__(self, cache: Path, node_id: str = "") -> None:
         self._cache = cache
         self._node_id = node_id
+        self.gateway: Gateway = RcloneGateway(self, cache)
 
     async def init(self, repository: Repository) -> None:
         """Create the repository. A path's parent must exist, since it is usually a mount point."""
@@ -379,6 +383,38 @@ class ResticCommands:
         await self._answer(
             repository, ["unlock"], limit=ANSWER_TIMEOUT, name=lock.hostname, wrapper=_NO_OTHER_PROCESSES
         )
+
+    async def master_key(self, repository: Repository) -> bytes:
+        """Return the repository's keys."""
+        return await self._output(repository, "cat", "masterkey", "--no-lock", "--json", limit=ANSWER_TIMEOUT)
+
+    async def change_password(self, repository: Repository, new: str) -> None:
+        """Replace the key that the repository's password opens."""
+        with ExitStack() as files:
+            await self._locking(repository, "key", "passwd", f"--new-password-file={memory_file(files, new)}")
+
+    async def copy(self, repository: Repository, snapshot: str, location: str) -> None:
+        """Copy a snapshot. The flags are deprecated, but their successors exist only since 0.14."""
+        with ExitStack() as files:
+            target = f"--repo2={location}", f"--password-file2={memory_file(files, repository.password)}"
+            await self._long_command(repository, ["copy", "--no-lock", *target, "--", snapshot])
+
+    async def has_duplicates(self, repository: Repository) -> bool:
+        """Return whether a blob is listed twice. A collision of hashes only causes a needless check."""
+        seen: set[int] = set()
+        try:
+            async with (
+                asyncio.timeout(STALL_TIMEOUT),
+                self._run(repository, ("list", "blobs", "--no-lock"), background=True) as restic,
+            ):
+                while line := await read_line(restic.stdout):
+                    if hash(line) in seen:
+                        return True
+                    seen.add(hash(line))
+                await restic.finish()
+        except TimeoutError:
+            raise _stall_error(restic) from None
+        return False
 
     def _run(
         self, repository: Repository, command: Sequence[str], *, name: str = "", **options: Any

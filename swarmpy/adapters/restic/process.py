@@ -199,7 +199,8 @@ def _parse_error(line: str) -> tuple[str, str]:
     return text, item if report.get("during") != "scan" else ""
 
 
-def _memory_file(files: ExitStack, content: str) -> str:
+def memory_file(files: ExitStack, content: str) -> str:
+    """Return the path of a file in this process's memory, which lasts as long as `files`."""
     descriptor = os.memfd_create("restic")
     files.callback(os.close, descriptor)
     os.fchmod(descriptor, 0o600)  # ssh refuses a key that others can read
@@ -208,14 +209,18 @@ def _memory_file(files: ExitStack, content: str) -> str:
 
 
 def _repository_options(files: ExitStack, repository: Repository, ssh_log: str) -> list[str]:
-    options = ["--repo", repository.location, "--password-file", _memory_file(files, repository.password)]
+    options = ["--password-file", memory_file(files, repository.password)]
+    if repository.location.startswith("rest:"):  # the gateway's, which has a password in it
+        options += ["--repository-file", memory_file(files, repository.location)]
+    else:
+        options += ["--repo", repository.location]
     if repository.ca_bundle:
-        options += ["--cacert", _memory_file(files, repository.ca_bundle)]
+        options += ["--cacert", memory_file(files, repository.ca_bundle)]
     if server := sftp_server(repository.location):
         if shutil.which("ssh", path=PATH) is None:
             raise ResticError("ssh is not installed: install the OpenSSH client on that node")
-        key = _memory_file(files, repository.ssh_key.strip() + "\n")
-        settings = (*_SSH_OPTIONS, f"UserKnownHostsFile={_memory_file(files, repository.known_hosts)}")
+        key = memory_file(files, repository.ssh_key.strip() + "\n")
+        settings = (*_SSH_OPTIONS, f"UserKnownHostsFile={memory_file(files, repository.known_hosts)}")
         ssh = f"ssh -F /dev/null -E {ssh_log} -i {key} -o{' -o'.join(settings)}"
         options += ["--option", f"sftp.command={ssh} -l {server.user} -p {server.port} {server.host} -s sftp"]
     return options
@@ -253,7 +258,7 @@ async def run(
             prefix += (*wrapper, *PYTHON, hostname.__file__, name)
             if untrusted:
                 prefix += (*PYTHON, confine.__file__, "nofollow", untrusted, "")
-            ssh_log = _memory_file(files, "")  # restic may exit before it has passed on ssh's error
+            ssh_log = memory_file(files, "")  # restic may exit before it has passed on ssh's error
             options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
             started = await asyncio.create_subprocess_exec(
                 *prefix, program, *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,

@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from swarmpy.model.errors import Unimplemented
-from swarmpy.model.streams.snapshots import KINDS
+from swarmpy.model.streams.snapshots import KINDS, RELAY
 from swarmpy.ports import Body, Channel, StreamHandler, Volumes
 from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.restic import Restic
@@ -32,4 +32,9 @@ def snapshot_handlers(
     async def serve(kind: str, channel: Channel, body: Body) -> None:
         await streams().serve(kind, channel, body)
 
-    return {kind: partial(serve, kind) for kind in KINDS}
+    async def relay(channel: Channel, _body: Body) -> None:
+        if (program := restic()) is None:
+            raise Unimplemented("this node cannot run restic")
+        await program.gateway.relay(channel)
+
+    return {RELAY: relay, **{kind: partial(serve, kind) for kind in KINDS}}

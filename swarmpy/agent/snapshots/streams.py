@@ -215,7 +215,7 @@ class _Save:
         self._report(f"storing {volume.name}")
         try:
             saved = await self._restic.backup(
-                params.repository,
+                params.repository or params.repositories[volume.name],
                 self._live.directory(volume, copy=method == ss.FREEZE),
                 DATA_DIRECTORY,
                 host=params.host,

@@ -59,6 +59,7 @@ def snapshot(item: Snapshot) -> Json:
                 "node": {"id": one.node_id, "name": one.node_name},
                 "last_good_at": _time(one.taken_at),
                 "restic_id": one.restic_id,
+                "directory": one.directory,
                 "size": one.size,
                 "method": one.method,
                 "frozen_for": one.frozen_for,
@@ -101,6 +102,6 @@ def volumes(now: int, state: ClusterState) -> dict[status.Key, Json]:
     return {
         key: {"name": key[0], "node": {"id": key[1], "name": item.entry.node_name}, "size": item.entry.size}
         | {"state": item.health, "last_good_at": _time(item.entry.taken_at), "error": item.error}
-        | {"restic_id": item.entry.restic_id}
+        | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
         for key, item in status.protections(now, state).items()
     }

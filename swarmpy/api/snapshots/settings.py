@@ -17,11 +17,13 @@ from swarmpy.model.streams.snapshots import ProbeParams
 from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.admission.snapshots import NOT_CONFIGURED, check_settings
+from swarmpy.plan.snapshots import isolation
 from swarmpy.plan.snapshots.schedule import DEFAULT_SCHEDULE, settings_of
 from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.fan_out import ask_each
-from swarmpy.streams.snapshot_nodes import probe_repository, remove_copies
+from swarmpy.streams.snapshot_nodes import probe_gateway, probe_repository, remove_copies
+from swarmpy.streams.volume_repositories import VolumeRepositories
 
 DEFAULT_KEEP_LAST = 5
 """restic keeps only the latest of each hour or day. Without this, a snapshot taken just after an accident
@@ -91,7 +93,9 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
         is_new = old is None or old.repository.location != new.repository.location
         if is_new and not update.force:
             await _refuse_own_disk(context, state, new.repository)
-        result = await _test(context, state, new.repository, may_create=is_new)
+        if features.is_available(state, features.ISOLATED_SNAPSHOTS):
+            new = replace(new, legacy_nodes=isolation.legacy_nodes(state))
+        result = await _test(context, state, new, may_create=is_new)
     if result["failed"] and not update.force:
         raise HttpError(
             400,
@@ -100,10 +104,32 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
             + "Repair these nodes, or use --force to take snapshots that lack their volumes.",
         )
     if new != old:
+        await _follow_password(context, state, old, new)
         if settings_of(await context.control().read_state()) != old:
             raise HttpError(409, "the snapshot settings were changed meanwhile: try again")
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=new))
     return result
+
+
+async def _follow_password(
+    context: ApiContext, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
+) -> None:
+    """The user has changed the main repository's password. The volumes' repositories must have the same."""
+    if old is None or old.legacy_nodes is None or old.repository.location != new.repository.location:
+        return
+    if old.repository.password == new.repository.password:
+        return
+    try:
+        found = await VolumeRepositories.find(restic_of(context), new.repository, require_cluster(state).id)
+        errors = await found.change_password(old.repository.password)
+    except ResticError as error:
+        errors = [str(error)]
+    if errors:
+        raise HttpError(
+            400,
+            f"the repositories of some volumes still have the old password: {'; '.join(errors)}. "
+            "Keep both passwords, and run the command again",
+        )
 
 
 async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository: Repository) -> None:
@@ -117,10 +143,12 @@ async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository:
 
 
 async def _test(
-    context: ApiContext, state: ClusterState, repository: Repository, *, may_create: bool
+    context: ApiContext, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
 ) -> dict[str, Any]:
     """A repository in use is never created again: it may be missing only because its mount is."""
-    restic, created = restic_of(context), False
+    restic, repository, created = restic_of(context), settings.repository, False
+    direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]
+    others = [node for node in state.nodes if not isolation.gets_credentials(settings, node)]
     params = ProbeParams(
         repository=repository, host=host_of(require_cluster(state).id), snapshot_id=context.new_id()
     )
@@ -132,7 +160,9 @@ async def _test(
                 raise
             await restic.init(repository)
             created = True
-        problems = await probe_repository(context.control().open_stream, restic, state.nodes, params)
+        problems = await probe_repository(context.control().open_stream, restic, direct, params)
+        if settings.legacy_nodes is not None:
+            problems |= await probe_gateway(context.control().open_stream, restic.gateway, others, params)
     except ResticError as error:
         name = state.nodes[context.local.view().node_id].hostname
         advice = "; to start a new one there, use --disable first" if error.missing else ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
@@ -13,24 +13,36 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.objects import Node, Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import CLUSTER, Manifest, ResticSnapshot, SavedCluster, host_of, tags_of
+from swarmpy.model.snapshots import (
+    CLUSTER,
+    Manifest,
+    ResticSnapshot,
+    SavedCluster,
+    host_of,
+    tags_of,
+    volume_directory,
+)
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
 from swarmpy.plan.snapshots import selection
+from swarmpy.plan.snapshots.isolation import uses_gateway
 from swarmpy.plan.snapshots.manifest import Results, conclude
 from swarmpy.plan.snapshots.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
 from swarmpy.plan.snapshots.status import latest_stored
 from swarmpy.ports import Body, Clock, Entropy, Stream
+from swarmpy.ports.gateway import Access, Grant
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.cluster_snapshot import save_cluster
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
+from swarmpy.streams.snapshot_gateway import granted, with_cause
 from swarmpy.streams.snapshot_nodes import remove_copies
 from swarmpy.streams.snapshot_repository import manifests, read_manifest, tolerant_listing, write_manifest
 from swarmpy.streams.volume_copy import OpenStream, find_volumes
+from swarmpy.streams.volume_repositories import VolumeRepositories
 
 MAX_ATTEMPTS = 3
 """For volumes whose containers start or stop at the wrong moment, as in an update."""
@@ -68,7 +80,7 @@ class Capture:
             settings.repository,
             host_of(state.cluster.id),
         )
-        self._activities = activities
+        self._activities, self._cluster_id = activities, state.cluster.id
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By node ID. A node works on one group at a time, apart from snapshot commands."""
         self._previous: Manifest | None = None
@@ -120,17 +132,26 @@ class Capture:
         for item in await tolerant_listing(self._restic, self._repository, self._host, needs=needs):
             if item.tags or item.id not in self._listed:
                 self._listed[item.id] = item
-        stored = sorted(self._listed.values(), key=lambda item: (item.time, item.id))
-        if (found := manifests(stored)) and found[-1].id != self._previous_id:
+        found = sorted(manifests(self._listed.values()), key=lambda item: (item.time, item.id))
+        if found and found[-1].id != self._previous_id:
             self._previous_id = found[-1].id
             self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
-        return stored
+        entries = self._previous.volumes if self._previous else ()
+        if self._settings.legacy_nodes is not None or any(entry.directory for entry in entries):
+            repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
+            self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
+        return sorted(self._listed.values(), key=lambda item: (item.time, item.id))
 
     async def _open_and_save_cluster(self, results: Results) -> None:
         self._activities[""] = "opening the repository"
         present = {item.id for item in await self._read_repository()}
         for entry in self._previous.volumes if self._previous else ():
-            if entry.restic_id in present:
+            node = self._state.nodes.get(entry.node_id)
+            if (
+                entry.restic_id in present
+                and node
+                and bool(entry.directory) == uses_gateway(self._settings, node)
+            ):
                 self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)
         self._opened.set()
         self._activities[""] = "storing the cluster state"
@@ -168,14 +189,19 @@ class Capture:
         node = self._state.nodes[node_id]
         services = {task.service_id for task in self._state.tasks_on(node_id)}
         params = ss.SaveParams(
-            repository=self._repository, host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
+            host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
             volumes=names, freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
             command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
         )  # fmt: skip
-        return _Part(node, params, self._activities)
+        if not uses_gateway(self._settings, node):
+            return _Part(node, replace(params, repository=self._repository), (), self._activities)
+        grants = [
+            Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
+        ]
+        return _Part(node, params, grants, self._activities)
 
     async def _attempt(self, parts: list[_Part]) -> int:
         """Take the nodes through the steps together, and return an instant at which all were frozen.
@@ -198,7 +224,7 @@ class Capture:
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
             if not has_command:
                 await take_turn()
-            await everywhere(lambda part: part.prepare(streams, self._resources.open_stream))
+            await everywhere(lambda part: part.prepare(streams, self._resources))
             if has_command:
                 await take_turn()
             await self._opened.wait()
@@ -220,10 +246,14 @@ class Capture:
 
 
 class _Part:
-    """The leader's end of one `SAVE` stream."""
+    """The leader's end of one `SAVE` stream. With the gateway, there is a grant for each volume."""
 
-    def __init__(self, node: Node, params: ss.SaveParams, activities: dict[str, str]) -> None:
+    def __init__(
+        self, node: Node, params: ss.SaveParams, grants: Sequence[Grant], activities: dict[str, str]
+    ) -> None:
         self.node, self.params, self._activities = node, params, activities
+        self._grants = grants
+        self._access: dict[str, Access] = {}
         self._key = f"{node.id}/{params.volumes[0]}"
         self.outcomes: list[ss.Outcome] = []
         self.ended, self._exit = False, AsyncExitStack()
@@ -240,10 +270,15 @@ class _Part:
         if self.ended:
             await self._exit.aclose()
 
-    async def prepare(self, streams: AsyncExitStack, open_stream: OpenStream) -> None:
+    async def prepare(self, streams: AsyncExitStack, resources: Resources) -> None:
         """Open the stream, and wait until the node has done all that it can without a freeze."""
         streams.push_async_callback(self._exit.aclose)
-        opening = open_stream(self.node, ss.SAVE, msgspec.to_builtins(self.params))
+        if self._grants:
+            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
+            access = await self._exit.enter_async_context(granting)
+            self._access = dict(zip(self.params.volumes, access, strict=True))
+        params = replace(self.params, repositories={key: one.repository for key, one in self._access.items()})
+        opening = resources.open_stream(self.node, ss.SAVE, msgspec.to_builtins(params))
         self._stream = await self._exit.enter_async_context(opening)
         await self._expect("ready")
         self._activities.pop(self._key, None)
@@ -281,6 +316,11 @@ class _Part:
 
     def _end(self, outcomes: list[ss.Outcome]) -> None:
         asked = (one for one in outcomes if one.name in self.params.volumes)
-        self.outcomes = [replace(one, error=one.error[: 2 * MAX_ERROR_LENGTH]) for one in asked]
+        self.outcomes = [
+            replace(one, error=with_cause(one.error, self._access.get(one.name))[: 2 * MAX_ERROR_LENGTH])
+            if one.error
+            else one
+            for one in asked
+        ]
         self.ended = True
         self._activities.pop(self._key, None)

@@ -24,8 +24,10 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.snapshots import retention, schedule, verification
 from swarmpy.ports.restic import ResticError
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.snapshot_gateway import isolate
 from swarmpy.streams.snapshot_locks import clear_locks
 from swarmpy.streams.snapshot_repository import forget_in_order, manifests, read_manifest
+from swarmpy.streams.volume_repositories import VolumeRepositories
 
 logger = logging.getLogger(__name__)
 
@@ -121,12 +123,23 @@ class SnapshotDriver:
     async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
         activities[""] = "opening the repository"
         await self._clear_locks(settings.repository)
+        await isolate(self._store.state, self._restic.gateway, self._submit)
+        settings = schedule.settings_of(self._store.state) or settings
+        await (await self._volume_repositories(settings)).clear_locks(
+            self._resources.open_stream, list(self._store.state.nodes)
+        )
         if run.verify:
             return await self._verify(run, settings, partial(activities.__setitem__, ""))
         return await Capture(self._resources, self._store.state, run, settings, activities).run()
 
     async def _clear_locks(self, repository: Repository) -> None:
         await clear_locks(self._resources.open_stream, self._restic, repository, self._store.state.nodes)
+
+    async def _volume_repositories(self, settings: SnapshotSettings) -> VolumeRepositories:
+        assert self._store.state.cluster is not None
+        if settings.legacy_nodes is None:
+            return VolumeRepositories(self._restic, settings.repository, self._store.state.cluster.id, {})
+        return await VolumeRepositories.find(self._restic, settings.repository, self._store.state.cluster.id)
 
     async def _follow(
         self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
@@ -161,7 +174,9 @@ class SnapshotDriver:
         report(doing)
         await self._restic.check(settings.repository, lambda text: report(f"{doing} ({text})"), part)
         await read_manifest(self._restic, settings.repository, found[-1].id)
-        errors = tuple(retention.missing_parts(stored)[-5:])
+        volumes = await self._volume_repositories(settings)
+        damage = await volumes.check(lambda name, text: report(f"{doing}: volume {name} ({text})"), part)
+        errors = (*damage, *retention.missing_parts([*stored, *volumes.snapshots()])[-5:])
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
 
     async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
@@ -172,15 +187,22 @@ class SnapshotDriver:
                 raise ResticError("the repository's listing lacks the snapshot that was just stored")
             if settings.keep:
                 expired = await self._restic.expired(repository, settings.keep, host=host, tag=MANIFEST)
+            repositories = await self._volume_repositories(settings)
+            everything = sorted([*stored, *repositories.snapshots()], key=lambda item: item.time)
             await self._record(run)  # proves that no later leader had stored anything when this was listed
             done, volumes = replace(run, retention="done"), self._store.state.restoring_volumes()
             restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
-            if doomed := retention.removable(now, stored, expired, restoring):
+            if doomed := retention.removable(now, everything, expired, restoring):
                 await self._clear_locks(repository)
-                await forget_in_order(self._restic, repository, stored, doomed)
+                own = {item.id for item in stored}
+                await forget_in_order(self._restic, repository, stored, [key for key in doomed if key in own])
+                errors = await repositories.forget(set(doomed))
                 if retention.is_prune_due(now, self._store.state):
                     await self._restic.prune(repository)
+                    errors += await repositories.prune()
                     done = replace(run, retention="pruned")
+                if errors:
+                    raise ResticError("; ".join(errors))
         except ResticError as error:
             logger.warning("expired snapshots not removed: error=%r", str(error))
             done = replace(run, retention="failed", retention_error=str(error))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from swarmpy.manager.store import Store
 from swarmpy.manager.volumes.mover import LeaderControl, Submit
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
-from swarmpy.model.objects import Node, RestorePhase, Volume
+from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.nodes.status import is_reachable
@@ -26,6 +26,7 @@ from swarmpy.plan.volumes import restore_planner
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import Stream
+from swarmpy.ports.restic import Restic
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.volume_copy import OpenStream, expect
 from swarmpy.streams.volume_lease import Control, Lease
@@ -40,7 +41,10 @@ _UNCERTAIN = "; the volume there is either unchanged or wholly restored"
 class _Attempt:
     """One attempt to restore a volume on its target."""
 
-    def __init__(self, control: Control, open_stream: OpenStream, volume: Volume) -> None:
+    def __init__(
+        self, control: Control, open_stream: OpenStream, restic: Restic | None, volume: Volume
+    ) -> None:
+        self._restic = restic
         self._control, self._open_stream, self._volume = control, open_stream, volume
         self.status = restore_of(volume)
 
@@ -64,18 +68,17 @@ class _Attempt:
         status, node = self.status, state.nodes.get(self.status.target)
         if node is None or not is_reachable(node):
             raise Unavailable(f"node {node_name(state, status.target)} is down: choose another node")
-        if state.cluster is None or state.cluster.snapshots is None:
-            raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
         target = vs.ImportParams(
             name=status.name, overwrite=status.overwrite or status.written, labels=status.labels,
             options=self._volume.options, size=status.total,
         )  # fmt: skip
-        params = vs.RestoreParams(
-            repository=state.cluster.snapshots.repository, snapshot=status.snapshot, target=target
-        )
         try:
-            async with self._open_stream(node, vs.RESTORE, msgspec.to_builtins(params)) as stream:
-                await self._stage(stream)
+            async with AsyncExitStack() as streams, AsyncExitStack() as access:
+                repository, snapshot = await access.enter_async_context(await self._source(state, node))
+                params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
+                opening = self._open_stream(node, vs.RESTORE, msgspec.to_builtins(params))
+                await self._stage(stream := await streams.enter_async_context(opening))
+                await access.aclose()
                 await self._commit(stream, node)
         except AlreadyExists:
             advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
@@ -84,6 +87,20 @@ class _Attempt:
             ) from None
         except Unimplemented:
             raise Unimplemented(f"node {node.hostname} cannot restore snapshots: upgrade it") from None
+
+    async def _source(
+        self, state: ClusterState, node: Node
+    ) -> AbstractAsyncContextManager[tuple[Repository, str]]:
+        from swarmpy.manager.volumes.restore_source import readable
+        from swarmpy.streams.snapshot_gateway import isolate
+
+        if self._restic is None:
+            raise FailedPrecondition("the leader cannot run restic")
+        await isolate(state, self._restic.gateway, self._control.submit)
+        cluster = (await self._control.read_state()).cluster
+        if cluster is None or cluster.snapshots is None:
+            raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
+        return readable(self._open_stream, self._restic.gateway, cluster.snapshots, node, self.status)
 
     async def _stage(self, stream: Stream) -> None:
         await expect(stream, "ready")
@@ -121,7 +138,15 @@ class _Attempt:
 class VolumeRestorer:
     """Runs during one term, and does nothing while there is no restore. `now` is the cluster time."""
 
-    def __init__(self, store: Store, open_stream: OpenStream, submit: Submit, now: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        open_stream: OpenStream,
+        submit: Submit,
+        now: Callable[[], int],
+        restic: Callable[[], Restic | None],
+    ) -> None:
+        self._restic = restic
         self._store, self._open_stream, self._now = store, open_stream, now
         self._control, self._changed = LeaderControl(store, submit), asyncio.Event()
         self._jobs: dict[str, tuple[_Attempt, asyncio.Task[None]]] = {}
@@ -168,7 +193,7 @@ class VolumeRestorer:
             if not is_wanted and not task.cancelling() and (wanted or attempt.status.phase != "committing"):
                 task.cancel()
         for volume in restore_planner.startable(state, set(self._jobs)):
-            attempt = _Attempt(self._control, self._open_stream, volume)
+            attempt = _Attempt(self._control, self._open_stream, self._restic(), volume)
             task = group.create_task(attempt.run(), name="volume-restore")
             task.add_done_callback(lambda _: self._changed.set())
             self._jobs[volume.id] = attempt, task

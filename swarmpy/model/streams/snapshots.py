@@ -7,6 +7,8 @@
 | | | < `end` with an `Outcome` for each volume |
 | `CLEAN` | `CleanParams` | < `end` |
 | `LOCKS` | `locks`, of `Lock` | < `end` with the locks whose process has ended |
+| `RELAY` | | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
+| | | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
 
 During a `SAVE`, the agent also sends `progress` at any time. It stops as soon as the stream ends.
 """
@@ -18,6 +20,7 @@ import msgspec
 from swarmpy.model.objects import Repository
 
 PROBE, SAVE, CLEAN, LOCKS = KINDS = ("snapshot.probe", "snapshot.save", "snapshot.clean", "snapshot.locks")
+RELAY = "snapshot.relay"
 FREEZE, UNCHANGED, COMMAND, EXCLUDED = "freeze", "unchanged", "command", "excluded"
 """How a volume was read: from a copy, directly with no write meanwhile, directly after a command, or not."""
 
@@ -33,7 +36,10 @@ class ProbeParams(msgspec.Struct, frozen=True, kw_only=True):
 class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """Stores volumes as they are at one instant. The timeouts are in seconds."""
 
-    repository: Repository
+    repository: Repository | None = None
+    """For all volumes, if the node does not use the gateway."""
+    repositories: dict[str, Repository] = {}
+    """By volume, at the gateway."""
     host: str
     snapshot_id: str
     node_name: str
@@ -72,3 +78,12 @@ class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
     """Removes the local copies of all volumes but `keep`."""
 
     keep: tuple[str, ...] = ()
+
+
+class StorageRequest(msgspec.Struct, frozen=True):
+    """A request of restic's REST protocol. `range` is the header of that name."""
+
+    id: int
+    method: str
+    path: str
+    range: str = ""

@@ -147,7 +147,9 @@ RULES: dict[type[c.Command], Rule] = {
     **dict.fromkeys((c.RestoreVolumes, c.CancelRestore, c.AdvanceRestores, c.ReportRestore), admin_only),
     **dict.fromkeys((c.AddReceiver, c.RemoveReceiver, c.RecordAlerts, c.RecordOutage), admin_only),
     **dict.fromkeys((c.ClaimDelivery, c.RecordDelivery), admin_only),
-    **dict.fromkeys((c.ConfigureSnapshots, c.StartSnapshot, c.RecordSnapshot), admin_only),
+    **dict.fromkeys(
+        (c.ConfigureSnapshots, c.StartSnapshot, c.RecordSnapshot, c.IsolateSnapshots), admin_only
+    ),
     c.PruneImages: admin_only,
     c.ExpireImages: admin_only,
 }

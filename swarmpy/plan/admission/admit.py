@@ -117,7 +117,7 @@ def _admit_cluster(
             return tunnels.admit(now, state, cluster.require_cluster(state), command)
         case c.ConfirmRotation():
             return ca_rotation.confirm(now, state, command)
-        case c.ConfigureSnapshots() | c.StartSnapshot() | c.RecordSnapshot():
+        case c.ConfigureSnapshots() | c.StartSnapshot() | c.RecordSnapshot() | c.IsolateSnapshots():
             from swarmpy.plan.admission import snapshots
 
             return snapshots.admit(state, command)

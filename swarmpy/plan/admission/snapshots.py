@@ -11,7 +11,8 @@ from swarmpy.model.labels import cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.features import SNAPSHOTS
+from swarmpy.plan.features import ISOLATED_SNAPSHOTS, SNAPSHOTS
+from swarmpy.plan.snapshots import isolation
 from swarmpy.plan.snapshots.schedule import history, settings_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -37,6 +38,9 @@ def admit(state: ClusterState, command: c.SnapshotCommand) -> tuple[list[Change]
             return _start(state, command.snapshot)
         case c.RecordSnapshot():
             return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
+        case c.IsolateSnapshots():
+            settings = settings_of(state)
+            return _configure(state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
 
 
 def check_settings(settings: SnapshotSettings) -> None:
@@ -76,11 +80,18 @@ def check_settings(settings: SnapshotSettings) -> None:
 
 
 def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
-    """What is known of the snapshots in one repository says nothing about another."""
+    """What is known of the snapshots in one repository says nothing about another.
+
+    Any `legacy_nodes` turn the gateway on for good. Which nodes they are is decided here.
+    """
     cluster, old = require_cluster(state), settings_of(state)
     if settings is not None:
         check_settings(settings)
-    cluster = replace(cluster, snapshots=settings, feature_level=max(cluster.feature_level, SNAPSHOTS.level))
+        if settings.legacy_nodes is not None or (old is not None and old.legacy_nodes is not None):
+            settings = replace(settings, legacy_nodes=isolation.legacy_nodes(state))
+    is_isolated = settings is not None and settings.legacy_nodes is not None
+    level = max(cluster.feature_level, (ISOLATED_SNAPSHOTS if is_isolated else SNAPSHOTS).level)
+    cluster = replace(cluster, snapshots=settings, feature_level=level)
     changes: list[Change] = [Put(cluster, "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:
         changes += [Delete("snapshot", item.id, "another repository") for item in state.snapshots]

@@ -6,14 +6,18 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
 
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import SnapshotSettings
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.features import ISOLATED_SNAPSHOTS, is_available
 from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.state.snapshot import ClusterState
 
 MAX_DETAIL_LENGTH = 500
 
 
 def snapshot_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield at most one problem each for the snapshots, their verification and their retention."""
+    """Yield at most one problem each for the snapshots, their verification, retention and credentials."""
     state = facts.state
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
@@ -56,6 +60,26 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
             label="Expired snapshots not removed",
             detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
             fix="check that the credentials may delete from the repository; the next snapshot tries again",
+        )
+    yield from _exposed_credentials(state, settings)
+
+
+def _exposed_credentials(state: ClusterState, settings: SnapshotSettings) -> Iterator[Problem]:
+    from swarmpy.plan.snapshots.isolation import gets_credentials
+
+    workers = (node for node in state.nodes if node.role is not Role.MANAGER)
+    names = sorted(node.hostname for node in workers if gets_credentials(settings, node))
+    if names and is_available(state, ISOLATED_SNAPSHOTS):
+        first = "install rclone on the managers" if settings.legacy_nodes is None else "upgrade these workers"
+        yield Problem(
+            kind="snapshot",
+            name="Snapshots",
+            link="volumes",
+            subject="credentials",
+            severity="warning",
+            label="Workers get the repository's credentials",
+            detail=f"{', '.join(names)} can read and delete all snapshots"[-MAX_DETAIL_LENGTH:],
+            fix=f"{first}, run 'swarmpy snapshot configure --test', and then replace the credentials",
         )
 
 

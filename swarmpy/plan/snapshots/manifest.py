@@ -99,7 +99,8 @@ def _fresh_entries(
     for key, volume in results.selection.volumes.items():
         outcome = results.outcomes.get(key) or Outcome(name=volume.name, error="it was removed meanwhile")
         found = present.get(outcome.restic_id[:SHORT_ID_LENGTH])
-        expected = {VOLUME, f"snapshot={run.id}", f"volume={volume.name}"}
+        expected = {VOLUME, f"volume={volume.name}"}
+        expected.add(f"node={key[1]}" if found and found.directory else f"snapshot={run.id}")
         if outcome.error or found is None or not expected.issubset(found.tags):
             errors[key] = outcome.error or NOT_SHARED
             continue
@@ -108,7 +109,7 @@ def _fresh_entries(
             name=volume.name, node_id=key[1], node_name=node_name(state, key[1]), restic_id=found.id,
             snapshot_id=run.id, taken_at=results.instants[key], size=outcome.size, method=outcome.method,
             labels=volume.labels, options=volume.options, mark=volume.mark,
-            users=record.users if record else (),
+            users=record.users if record else (), directory=found.directory,
         )  # fmt: skip
     return entries, errors
 
@@ -143,6 +144,6 @@ def _status(
     if entry is not None:
         status = replace(
             status, node_name=entry.node_name, taken_at=entry.taken_at, restic_id=entry.restic_id,
-            size=entry.size, method=entry.method,
+            size=entry.size, method=entry.method, directory=entry.directory,
         )  # fmt: skip
     return replace(status, method=EXCLUDED) if key in results.selection.excluded else status

@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import SnapshotSettings, Volume, VolumeSnapshot
+from swarmpy.model.snapshots import is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.snapshots.status import Key, volume_entries
@@ -83,7 +84,9 @@ def select(
                 continue
             if is_excluded(volume.labels):
                 selection.excluded.add(key)
-            elif volume.on_disk:
+            elif not is_volume_directory(volume_directory("cluster", node_id, volume.name)):
+                selection.errors[key] = "its name is not one that the Engine's local driver allows"
+            elif volume.on_disk and "device" not in volume.options:  # a restore would apply these options
                 selection.volumes[key] = volume
             else:
                 selection.errors[key] = NOT_IN_ENGINE

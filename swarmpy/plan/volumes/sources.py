@@ -67,6 +67,7 @@ def restore_from(entry: SavedVolume, restore_id: str) -> VolumeRestore:
         taken_at=entry.taken_at,
         labels=entry.labels,
         total=entry.size,
+        directory=entry.directory,
     )
 
 
@@ -138,7 +139,9 @@ def request(
     restores = {name: restore}
     for other in () if is_up else volumes_moving_with(state, name, node_id):
         companion = state.volume_on(other, node_id)
-        if companion is not None and other != name and (found := entry_for(state, manifest, companion)):
+        if companion is None or other == name or (companion.left_by and not companion.users):
+            continue  # an earlier request may have restored only that one
+        if found := entry_for(state, manifest, companion):
             restores[other] = replace(restore_from(found, restore_id), overwrite=overwrite)
     return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))
 

@@ -16,6 +16,7 @@ from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports.live_volumes import Writer
 from swarmpy.ports.restic import ResticError, Saved
 from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import VolumeStorage
 
 LATENCY = 0.1
@@ -23,7 +24,7 @@ LATENCY = 0.1
 
 
 class SimRestic:
-    """One repository that all machines share."""
+    """The repositories that all machines share."""
 
     def __init__(self) -> None:
         self.stored: dict[str, ResticSnapshot] = {}
@@ -31,20 +32,24 @@ class SimRestic:
         """The content of each restic snapshot that was ever stored."""
         self.directories: dict[str, bytes] = {}
         """The nodes' local copies of volumes, by path."""
+        self.gateway = SimGateway(self.stored)
         self._numbers = count()
 
-    async def _store(self, data: bytes, host: str, tags: Sequence[str], time: int = 0) -> Saved:
+    async def _store(
+        self, repository: Repository, data: bytes, host: str, tags: Sequence[str], time: int = 0
+    ) -> Saved:
         await asyncio.sleep(LATENCY)
+        directory = self.gateway.directory(repository)
         key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
         self.stored[key], self.files[key] = (
-            ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags)),
+            ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory),
             data,
         )
         return Saved(key, len(data), len(data))
 
     async def backup(
         self,
-        _repository: Repository,
+        repository: Repository,
         directory: str,
         _entry: str,
         *,
@@ -53,18 +58,18 @@ class SimRestic:
         **_: Any,
     ) -> Saved:
         """See `Restic.backup`."""
-        return await self._store(self.directories[directory], host, tags)
+        return await self._store(repository, self.directories[directory], host, tags)
 
     async def backup_stream(
-        self, _repository: Repository, _name: str, chunks: AsyncIterator[bytes], **options: Any
+        self, repository: Repository, _name: str, chunks: AsyncIterator[bytes], **options: Any
     ) -> Saved:
         """See `Restic.backup_stream`."""
-        return await self._store(b"".join([chunk async for chunk in chunks]), **options)
+        return await self._store(repository, b"".join([chunk async for chunk in chunks]), **options)
 
     async def snapshots(self, _repository: Repository, _host: str = "") -> list[ResticSnapshot]:
         """See `Restic.snapshots`."""
         await asyncio.sleep(LATENCY)
-        return list(self.stored.values())
+        return [item for item in self.stored.values() if not item.directory]
 
     async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes, None]:
         """See `Restic.dump`."""
@@ -86,6 +91,10 @@ class SimRestic:
 
     async def prune(self, _repository: Repository) -> None:
         """Do nothing."""
+
+    async def has_duplicates(self, _repository: Repository) -> bool:
+        """Return False."""
+        return False
 
     async def check(self, _repository: Repository, *_: Any) -> None:
         """Find no damage."""

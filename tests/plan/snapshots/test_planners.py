@@ -5,16 +5,24 @@ from msgspec.structs import replace
 
 from swarmpy.api.errors import HttpError
 from swarmpy.api.snapshots.settings import Update, updated
-from swarmpy.model.commands import RecordSnapshot
+from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordSnapshot
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.objects import Cluster, Repository, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.objects import (
+    Cluster,
+    Node,
+    NodeDescription,
+    Repository,
+    Snapshot,
+    SnapshotSettings,
+    VolumeSnapshot,
+)
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
 from swarmpy.plan.admission import snapshots as admission
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.snapshots import snapshot_problems
-from swarmpy.plan.snapshots import retention, schedule, selection, status, verification
+from swarmpy.plan.snapshots import isolation, retention, schedule, selection, status, verification
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -110,6 +118,34 @@ def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_conta
     assert found.groups == [{"m": ("a", "b")}, {"m": ("misspelt",)}]
     assert found.excluded == {("labelled", "m"), ("cache-1", "m")}
     assert found.errors == {("bound", "m"): selection.NOT_IN_ENGINE, ("db", "n"): "down"}
+
+
+@pytest.mark.parametrize(
+    "volume",
+    [
+        LocalVolume(name="../other"),
+        LocalVolume(name=".."),
+        LocalVolume(name="bound", on_disk=True, options={"o": "bind", "device": "/etc"}),
+    ],
+)
+def test_a_volume_that_no_engine_would_report_is_not_stored(volume):
+    found = selection.select(state_with(GOOD), SETTINGS, {"m": [volume]})
+    assert (found.groups, list(found.errors)) == ([], [(volume.name, "m")])
+
+
+def test_the_workers_that_get_the_credentials_are_recorded_once_and_only_become_fewer():
+    def after(state, command, **levels):
+        nodes = [Node(id=key, description=NodeDescription(feature_level=n)) for key, n in levels.items()]
+        state = state.with_changes([Put(node) for node in nodes], state.version + 1, NOON)
+        state = state.with_changes(admission.admit(state, command)[0], state.version + 1, NOON)
+        settings = state.cluster.snapshots
+        return state, {node.id for node in state.nodes if isolation.gets_credentials(settings, node)}
+
+    state, informed = after(state_with(GOOD), IsolateSnapshots(), a=2, b=2, c=3)
+    assert (informed, state.cluster.feature_level) == ({"a", "b"}, 3)
+    state, informed = after(state, ConfigureSnapshots(settings=SETTINGS), b=3, c=2, d=2)
+    assert informed == {"a"}
+    assert after(state, IsolateSnapshots(), b=2)[1] == {"a"}
 
 
 def test_retention_keeps_what_a_manifest_or_a_restore_needs():

@@ -133,6 +133,7 @@ def _saved_row(volume: dict[str, Any]) -> dict[str, str]:
         "Time": volume["last_good_at"][:19] + "Z" if volume["last_good_at"] else "never",
         "Size": format_bytes(volume["size"]) if volume["last_good_at"] else "",
         "ResticID": volume["restic_id"][:8],
+        "Directory": volume.get("directory", ""),
         "Error": volume["error"],
     }
     return {key: escape_control(value) for key, value in row.items()}
@@ -148,7 +149,10 @@ def ls(parsed: ParsedArgs) -> int:
         rows, headers = list(map(_saved_row, reply["volumes"])), _VOLUME_HEADERS
     else:
         rows, headers = [_row(item, full=quiet or bool(format_)) for item in items], _HEADERS
-    print_list(rows, headers | {"ResticID": "RESTIC ID"}, tuple(headers), format_=format_, quiet=quiet)
+    on_request = {"ResticID": "RESTIC ID"} | (
+        {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}
+    )
+    print_list(rows, headers | on_request, tuple(headers), format_=format_, quiet=quiet)
     if reply["settings"]["suspended"]:
         warn("Warning: snapshots are suspended since the restore: see 'swarmpy snapshot configure'")
     elif reply["settings"]["overdue"]:

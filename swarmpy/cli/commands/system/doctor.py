@@ -131,6 +131,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         gnu_tar="GNU tar" in (probe.output("tar", "--version") or ""),
         rsync=rsync.is_suitable(probe.output("rsync", "--version") or ""),
         restic=restic.is_suitable(probe.output("restic", "version") or ""),
+        rclone=bool(probe.output("rclone", "version")),
         haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
         wireguard=probe.has_wireguard(),
         buildx=probe.output("docker", "buildx", "version") is not None,

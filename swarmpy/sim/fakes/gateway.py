@@ -1,0 +1,65 @@
+"""Simulated `Gateway`, for a fake restic that keeps all repositories' snapshots in one table."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from itertools import count
+
+from swarmpy.model.objects import Repository
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.ports import Channel, Stream
+from swarmpy.ports.gateway import Access, Contents, Grant
+from swarmpy.ports.restic import ResticError
+
+
+class SimGateway:
+    """The gateway of all machines. `stored` has the restic snapshots by ID."""
+
+    def __init__(self, stored: Mapping[str, ResticSnapshot]) -> None:
+        self._stored, self._numbers = stored, count()
+        self._grants: dict[str, Grant] = {}
+        """Those in effect, by the location that the node was told."""
+
+    def directory(self, repository: Repository) -> str:
+        """Return the directory behind `repository`. Raises ResticError if its grant has ended."""
+        if not repository.location.startswith("rest:"):
+            return ""
+        if repository.location not in self._grants:
+            raise ResticError("connection refused")
+        return self._grants[repository.location].directory
+
+    async def check(self, _storage: Repository) -> None:
+        """Find nothing wrong."""
+
+    async def repositories(self, _storage: Repository, _cluster_id: str) -> Mapping[str, Contents]:
+        """See `Gateway.repositories`."""
+        found: dict[str, Contents] = {}
+        for order, item in enumerate(self._stored.values()):
+            if item.directory:
+                found.setdefault(item.directory, Contents()).snapshots[item.id] = order
+        return found
+
+    @asynccontextmanager
+    async def serve(self, stream: Stream, grants: Sequence[Grant]) -> AsyncIterator[list[Access]]:
+        """See `Gateway.serve`."""
+        await stream.recv()
+        own = {f"rest:{next(self._numbers)}": grant for grant in grants}
+        self._grants |= own
+        try:
+            yield [Access(Repository(location=location, password=location)) for location in own]
+        finally:
+            for location in own:
+                del self._grants[location]
+
+    @asynccontextmanager
+    async def extract(
+        self, storage: Repository, snapshot: str, name: str, _size: int
+    ) -> AsyncIterator[Grant]:
+        """Copy nothing."""
+        yield Grant(storage, name, restore=snapshot)
+
+    async def relay(self, channel: Channel) -> None:
+        """See `Gateway.relay`."""
+        await channel.send({"url": ""})
+        await channel.recv()
