@@ -194,7 +194,7 @@ class RouteProxy:
             self._wake.set()
             await passed.wait()
         is_running = self.proxy is not None and self.proxy.is_running()
-        await channel.send({"error": self._error or ("" if is_running else "its proxy is not running")})
+        await channel.send({"problem": self._error or ("" if is_running else "its proxy is not running")})
 
     async def _serve_totals(self, channel: Channel, body: Body) -> None:
         wanted = msgspec.convert(body, traffic.Query).tasks

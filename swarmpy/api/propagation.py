@@ -46,7 +46,7 @@ async def _failing_proxies(control: ControlPlane, nodes: list[Node]) -> dict[str
 
     async def ask(node: Node) -> str:
         async with asyncio.timeout(PROXY_TIMEOUT), control.open_stream(node, PROXY_STATUS, {}) as stream:
-            return str((await stream.recv()).get("error", ""))
+            return str((await stream.recv()).get("problem", ""))
 
     level = features.PROPAGATION.level
     return await ask_each((node for node in nodes if features.node_level(node.description) >= level), ask)

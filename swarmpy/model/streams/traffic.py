@@ -14,7 +14,7 @@ from swarmpy.model.streams.usage import Count
 
 READ = "traffic.read"
 PROXY_STATUS = "proxy.status"
-"""The node brings its proxy up to date, and sends `{"error": TEXT}`. That is empty if the proxy serves."""
+"""The node brings its proxy up to date, and sends `{"problem": TEXT}`, which is empty if it serves."""
 
 STATUS_CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx")
 LATENCY_BOUNDS_MS = (

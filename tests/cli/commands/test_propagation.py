@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.cli.commands import propagation
-from swarmpy.cli.commands.service.outcome import outages_first
+from swarmpy.cli.commands.service.outcome import OutcomeReporter, outages_first
+from swarmpy.cli.format import task_logs
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client import outage
-from swarmpy.client.api import ApiError
+from swarmpy.client.api import ApiError, Client
 from swarmpy.client.errors import DaemonUnreachableError
 
 SETTLED = {"version": 7, "nodes": 2, "behind": [], "failing_proxies": {}, "ending_releases": []}
@@ -64,3 +65,15 @@ def test_failure_begins_with_what_nothing_serves_once():
     with pytest.raises(CommandError) as caught, outages_first(client, ["a"]), outages_first(client, ["a"]):
         raise CommandError("update paused")
     assert caught.value.message == "Nothing serves shop.test: run 'undo'\nupdate paused"
+
+
+@pytest.mark.parametrize(("last", "shown"), [("no database", 1), ("syntax error", 2)])
+def test_last_failure_s_log_is_shown_if_it_differs_from_the_first(monkeypatch, last, shown):
+    logs = {"t1": "no database", "t5": last}
+    monkeypatch.setattr(task_logs, "last_log_lines", lambda _host, task: [f"Log of {task}:", logs[task]])
+    reports, client = [], Client("unix:///unused")
+    reporter = OutcomeReporter(reports.append)
+    failing = {"cause": "exit code 1", "summary": "failed"}
+    reporter.failures(client, {"name": "web", "failing": failing | {"log_task": "t1"}})
+    reporter.update_failure(client, {"name": "web", "failing": failing | {"log_task": "t5"}})
+    assert (len(reports), reports[-1].splitlines()[-1]) == (shown, last)

@@ -68,6 +68,7 @@ class OutcomeReporter:
         self._report = report
         self._causes: set[str] = set()
         self._logged_tasks: set[str] = set()
+        self._last_log: list[str] = []
 
     def failures(self, client: Client, status: Status) -> None:
         """Report a new cause of failure, with the task's last log lines."""
@@ -98,8 +99,8 @@ class OutcomeReporter:
             return  # `canary_end` has reported it, and no other task is to blame
         self.failures(client, status)
         update, last = status.get("update") or {}, (status.get("failing") or {}).get("log_task")
-        if last and last not in self._logged_tasks:  # the same exit code may have had another reason
-            self._report_task(client, f"service {status['name']}: its last failure", last)
+        if last:  # the same exit code may have had another reason
+            self._report_task(client, f"service {status['name']}: its last failure", last, only_news=True)
         if update.get("error") and not self._causes:
             text = f"service {status['name']}: a task failed: {update['error']}"
             self._report_task(client, text, update.get("log_task", ""))
@@ -142,11 +143,14 @@ class OutcomeReporter:
             text = f"Warning: service {status['name']} is not stable: {'; '.join(problems)}"
             self._report(escape_control(text))
 
-    def _report_task(self, client: Client, text: str, task_id: str) -> None:
+    def _report_task(self, client: Client, text: str, task_id: str, *, only_news: bool = False) -> None:
         from swarmpy.cli.format.task_logs import last_log_lines
 
         lines = [] if task_id in self._logged_tasks else last_log_lines(client.host, task_id)
         self._logged_tasks.add(task_id)
+        if only_news and lines[1:] in ([], self._last_log):
+            return
+        self._last_log = lines[1:] or self._last_log
         self._report("\n".join([escape_control(text), *lines]))
 
 
