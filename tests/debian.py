@@ -52,6 +52,14 @@ class Suite:
         """Return the package that a metapackage depends on."""
         return re.findall(r"Depends: (\S+)", self._apt("apt-cache", "depends", package))[0]
 
+    def libraries(self, package: str) -> list[str]:
+        """Return the shared libraries that a package needs, directly or through other libraries."""
+        found = [package]
+        for name in found:
+            needed = re.findall(r"Depends: ((?:lib|zlib)\S+)", self._apt("apt-cache", "depends", name))
+            found += sorted(set(needed) - set(found))
+        return found[1:]
+
     def download(self, package: str, directory: Path) -> Path:
         """Download a package into `directory` and return its path."""
         self._apt("apt-get", "download", package, cwd=directory)
