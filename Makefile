@@ -4,7 +4,7 @@
 #   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
 #   make test           what CI runs: adds the kernel, the simulator and a real cluster
 #   make test-full      adds the long cases
-#   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines
+#   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines, and routes on newer HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make release-check  every suite that has not yet passed on this tree
 #   make demo           a real cluster on this machine (needs root)

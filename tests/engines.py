@@ -2,7 +2,8 @@
 
 python -m tests.engines --fetch     unpack Debian 13's, for the fixtures in tests/plugins/debian13.py
 python -m tests.engines [ARGS]      `make test-engines`: run the Engine contracts and the end-to-end cases of
-                                    `make test` with each Engine first on PATH. ARGS are passed to pytest.
+                                    `make test` with each Engine first on PATH, and then `tests.haproxies`.
+                                    ARGS are passed to pytest.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests import debian
+from tests import debian, haproxies
 
 DEBIAN_13 = "trixie"
 SUITES = (DEBIAN_13, "sid")
@@ -91,6 +92,11 @@ def main(arguments: list[str]) -> int:
         pytest = [sys.executable, "-m", "pytest", "-m", "lab and not full", "--ignore=tests/lab", *arguments]
         passed = subprocess.run(pytest, env=environment, check=False).returncode == 0
         results.append((version, passed, time.monotonic() - started))
+    try:
+        results += haproxies.run_contracts(arguments)
+    except (debian.DownloadError, OSError) as error:
+        print(f"HAProxy could not be downloaded: {error}", file=sys.stderr)
+        return 2
     for version, passed, seconds in results:
         print(f"{version}: {'passed' if passed else 'FAILED'} in {seconds:.0f} s")
     return 0 if all(passed for _, passed, _ in results) else 1

@@ -28,7 +28,9 @@ def unpack(name: str, directory: Path) -> None:
     directory.chmod(0o755)  # the proxy runs unprivileged
     with debian.suite(name) as suite:
         for package in ("haproxy", *suite.libraries("haproxy")):
-            subprocess.run(["dpkg-deb", "--extract", suite.download(package, directory), directory], check=True)
+            subprocess.run(
+                ["dpkg-deb", "--extract", suite.download(package, directory), directory], check=True
+            )
     loader = next(directory.glob("usr/lib/*-linux-gnu/ld-linux*"))
     # The master executes its own argv[0] for a reload.
     command = f'{loader} --library-path {loader.parent} --argv0 "$0" {directory}/usr/sbin/haproxy'

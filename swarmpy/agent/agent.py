@@ -111,7 +111,7 @@ class _NodeNetwork:
         read_host: Callable[[], Awaitable[HostUsage]],
     ) -> None:
         self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
-        self.routes: RouteProxy = RouteProxy(ports, lambda: self.reconciler, on_applied)
+        self.routes: RouteProxy = RouteProxy(node_id, ports, lambda: self.reconciler, on_applied)
         self.reconciler = reconciler = NetworkReconciler(
             node_id, address, ports, disk, state, self.link_monitor, trigger.wake, self.routes.tables_applied
         )

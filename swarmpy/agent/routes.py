@@ -43,10 +43,12 @@ class RouteProxy:
 
     def __init__(
         self,
+        node_id: str,
         ports: NetworkPorts,
         source: Callable[[], NetworkReconciler],
         on_applied: Callable[[int, tuple[str, ...]], None],
     ) -> None:
+        self._node_id = node_id
         self._ports, self._source, self._on_applied = ports, source, on_applied
         self.proxy: Proxy | None = None
         """None while the node has no routes."""
@@ -56,7 +58,7 @@ class RouteProxy:
         self._waiters: list[asyncio.Event] = []
         """Set after the next pass."""
         self._certificates: Certificates | None = None
-        self._planned: tuple[NetworkTable, ProxyConfig] | None = None
+        self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
         self._seq = self._session_number = 0
@@ -149,9 +151,10 @@ class RouteProxy:
     def _config(self, table: NetworkTable) -> ProxyConfig:
         from swarmpy.plan.routes.proxy import proxy_config
 
-        if self._planned is None or self._planned[0] is not table:
-            self._planned = table, proxy_config(table, self._certificates)
-        return self._planned[1]
+        lost = self._source().lost_peers
+        if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
+            self._planned = table, lost, proxy_config(table, self._certificates, self._node_id, lost)
+        return self._planned[2]
 
     def _report(self, *problems: str) -> None:
         for problem in sorted(set(problems) - set(self.problems)):

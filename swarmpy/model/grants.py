@@ -76,9 +76,9 @@ def _ports_cover(granted: str, needed: str) -> bool:
 
 
 def _address(text: str) -> str:
-    from swarmpy.model.labels.routes import parse_route
+    from swarmpy.model.labels.routes import ANY_HOST, parse_route
 
-    if "," in text or "=" in text:
+    if "," in text or "=" in text or text.partition("/")[0].strip() == ANY_HOST:
         raise ValueError("name one host, such as shop.example.com, example.com/shop or *.example.com")
     return parse_route(text).address
 

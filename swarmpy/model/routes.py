@@ -11,6 +11,10 @@ CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
 NO_REQUESTS, ALL_REQUESTS = -1, 101
 """Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
+STREAM_GRACE = 2.0
+"""Seconds for which a response without a length may go on once its route has no task. It may be a page that
+is being generated, or a stream that never ends.
+"""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -75,3 +79,7 @@ class ProxyConfig:
     backends: tuple[Backend, ...]
     certificates: Certificates | None = None
     """None while they are unknown, as after a restart of the daemon. The proxy then keeps those it has."""
+    draining: bool = False
+    """Whether the node tells load balancers to send their requests elsewhere."""
+    lost: frozenset[str] = frozenset()
+    """The IDs of the tasks on nodes that this one no longer reaches."""

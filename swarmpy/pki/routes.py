@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from swarmpy.model.labels.routes import ANY_HOST
 from swarmpy.pki.ca import BACKDATE, DAY, ROOT_LIFETIME, SigningKey, key_usage
 from swarmpy.pki.certs import to_datetime, to_instant
 from swarmpy.pki.errors import CertificateError
@@ -124,7 +125,7 @@ def read_bundle(pem: bytes, host: str) -> Bundle:
     leaf = owners.index(key.public_key())
     if isinstance(digests[leaf], hashes.SHA1 | hashes.MD5):
         raise CertificateError("has a certificate signed with SHA-1 or MD5, which TLS clients reject")
-    if host not in names[leaf] and "*." + host.partition(".")[2] not in names[leaf]:
+    if host != ANY_HOST and host not in names[leaf] and "*." + host.partition(".")[2] not in names[leaf]:
         listed = ", ".join(map(ascii, names[leaf][:5])) or "no DNS name"
         raise CertificateError(f"has a certificate for {listed}, not for {host}")
     certificates.insert(0, certificates.pop(leaf))

@@ -31,10 +31,13 @@ class Node:
     def __init__(self):
         self.proxy, self.acks = SimProxy(), []
         self.source = SimpleNamespace(
-            effective_tables={}, complete=False, links=SimpleNamespace(cached={"in": None})
+            effective_tables={},
+            complete=False,
+            lost_peers=frozenset(),
+            links=SimpleNamespace(cached={"in": None}),
         )
         ports = SimpleNamespace(proxy=self.proxy, overlay=SimpleNamespace(namespace=str))
-        self.routes = RouteProxy(ports, lambda: self.source, lambda *ack: self.acks.append(ack))
+        self.routes = RouteProxy("n", ports, lambda: self.source, lambda *ack: self.acks.append(ack))
 
     async def receive(self, seq, new):
         self.source.effective_tables, self.source.complete = {"in": new}, True

@@ -4,6 +4,8 @@ import asyncio
 import datetime
 import json
 import socket
+import ssl
+import struct
 from dataclasses import dataclass, field
 
 from aiohttp import web
@@ -19,10 +21,16 @@ from swarmpy.plan.routes.proxy import backend_name
 TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
 DEAD = "dead"
 """A task whose port nothing listens on."""
+PAGE = (
+    '<form method="post" action="/die"><input name="order" value="1"><button>Pay</button></form>' + " " * 5000
+)
 
 
-def config(routes: dict[str, str], certificates=None, version=1, **settings) -> ProxyConfig:
-    """Build a configuration from route labels and their tasks. "t1 t2 | 10% t3" has t3 as a canary."""
+def config(routes: dict[str, str], certificates=None, version=1, node=None, **settings) -> ProxyConfig:
+    """Build a configuration from route labels and their tasks. "t1 t2 | 10% t3" has t3 as a canary.
+
+    `node` has further fields of the configuration.
+    """
 
     def servers(tasks):
         return tuple(Server(task, "127.0.0.1", TASKS.get(task, 9)) for task in tasks.split())
@@ -34,7 +42,7 @@ def config(routes: dict[str, str], certificates=None, version=1, **settings) -> 
         return Backend(backend_name("web", route), "web", route, servers(stable), canary)
 
     backends = (backend(route, tasks) for label, tasks in routes.items() for route in parse(label))
-    return ProxyConfig(Settings(**settings), tuple(backends), certificates)
+    return ProxyConfig(Settings(**settings), tuple(backends), certificates, **node or {})
 
 
 def self_signed(host: str) -> bytes:
@@ -68,7 +76,12 @@ class Site:
         self.namespace = namespace
         self.entered, self.release = asyncio.Event(), asyncio.Event()
         """A request for /slow has reached its task, and may finish."""
-        self._runner = web.ServerRunner(web.Server(self._handle), shutdown_timeout=0.1)
+        self.fatal: list[str] = []
+        """The methods of the requests for /die, which a task reads and never answers."""
+        self._runner = web.ServerRunner(
+            web.Server(self._handle, max_line_size=2**18, max_field_size=2**18, max_headers=1000),
+            shutdown_timeout=0.1,
+        )
 
     def socket(self) -> socket.socket:
         return run_in_netns(self.namespace, socket.socket)
@@ -76,8 +89,13 @@ class Site:
     async def start(self) -> None:
         await self._runner.setup()
         for port in TASKS.values():
-            (listener := self.socket()).bind(("127.0.0.1", port))
-            await web.SockSite(self._runner, listener).start()
+            await self.listen(port)
+
+    async def listen(self, port: int, tls: ssl.SSLContext | None = None) -> web.SockSite:
+        (listener := self.socket()).setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(("127.0.0.1", port))
+        await (site := web.SockSite(self._runner, listener, ssl_context=tls)).start()
+        return site
 
     async def stop(self) -> None:
         self.release.set()
@@ -90,10 +108,22 @@ class Site:
             async for message in connection:
                 await connection.send_str(message.data)
             return connection
+        if request.path == "/die":
+            await request.read()
+            self.fatal.append(request.method)
+            if "reset" in request.query:
+                linger = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                request.transport.get_extra_info("socket").setsockopt(*linger)
+            request.transport.abort()
+            return web.Response()
+        if request.path == "/page":
+            cookies = [
+                ("Set-Cookie", f"c{n}={'x' * 3900}") for n in range(int(request.query.get("cookies", 0)))
+            ]
+            return web.Response(text=PAGE, content_type="text/html", headers=cookies)
         if request.path == "/events":
-            await (stream := web.StreamResponse(headers={"Content-Type": "text/event-stream"})).prepare(
-                request
-            )
+            headers = {"Content-Type": request.query.get("type", "text/event-stream")}
+            await (stream := web.StreamResponse(headers=headers)).prepare(request)
             await stream.write(b"data: first\n\n")
             await self.release.wait()
             return stream
@@ -103,10 +133,10 @@ class Site:
             self.entered.set()
             await self.release.wait()
         seen = {key.lower(): ",".join(request.headers.getall(key)) for key in request.headers}
-        task = next(name for name, number in TASKS.items() if number == port)
+        task = next((name for name, number in TASKS.items() if number == port), DEAD)
         seen["peer-port"] = request.transport.get_extra_info("peername")[1]
         return web.json_response(
-            {**seen, "task": task, "path": request.raw_path, "size": len(await request.read())}
+            {**seen, "task": task, "path": request.raw_path, "size": len(await request.content.read())}
         )
 
     async def start_curl(self, url: str, *options: str, to: str = "127.0.0.1") -> asyncio.subprocess.Process:

@@ -21,6 +21,7 @@ from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.sim.runtime.trace import Trace
+from tests.contracts.proxy_site import self_signed
 
 HAPROXY = """
 defaults
@@ -31,6 +32,7 @@ defaults
 frontend site
  bind :80
  bind :81 proto h2
+ bind :443 ssl crt {pem}
  http-request return status 421 unless {{ hdr(host) -i shop.test }} {{ hdr(x-forwarded-proto) https }}
  http-request early-hint Link "</a.css>; rel=preload"
  http-request return status {status}
@@ -47,7 +49,8 @@ def probe(port=80, protocol="http", path="/"):
 @contextmanager
 def real_server(directory, status):
     """Run a server that answers with `status`, or never with 0, and yield its PID once it listens."""
-    (config := directory / "haproxy.cfg").write_text(HAPROXY.format(status=status))
+    (pem := directory / "site.pem").write_bytes(self_signed("other.test"))
+    (config := directory / "haproxy.cfg").write_text(HAPROXY.format(status=status, pem=pem))
     server = (
         ["/usr/sbin/haproxy", "-db", "-f", str(config)] if status else [sys.executable, "-c", ONLY_LISTENS]
     )
@@ -57,7 +60,7 @@ def real_server(directory, status):
     ) as process:
         try:
             process.stdout.readline()
-            ports = {process.pid: frozenset({80, 81} if status else {80})}
+            ports = {process.pid: frozenset({80, 81, 443} if status else {80})}
             while asyncio.run(ProcSockets().listening_ports(ports)) != ports:
                 assert process.poll() is None
                 time.sleep(0.02)
@@ -103,6 +106,19 @@ def test_a_server_that_only_listens_is_waited_for(ask, protocol):
 def test_a_reply_in_the_other_protocol_is_named():
     assert "not HTTP/2" in Http2Exchange(probe()).receive(b"HTTP/1.1 400 Bad Request\r\n\r\n").error
     assert "not HTTP/1.1" in Http1Exchange(probe()).receive(b"\0\0\0\4\0\0\0\0\0" * 2).error
+
+
+@pytest.mark.root
+def test_tls_is_spoken_if_the_route_says_so_and_a_mismatch_is_named(tmp_path):
+    with real_server(tmp_path, 200) as pid:
+
+        def ask(port, protocol):
+            return asyncio.run(ProcSockets().probe(pid, probe(port, protocol)))
+
+        assert ask(443, "https") == Answer(200)
+        assert "add protocol=https" in ask(443, "http").error
+        assert "add protocol=https" in ask(443, "h2c").error
+        assert "remove protocol=https" in ask(80, "https").error
 
 
 def grpc_answer(path, reply):

@@ -19,6 +19,7 @@ from swarmpy.adapters.routes.proxy import HAProxy
 from swarmpy.model.routes import Certificates
 from swarmpy.ports.routes import ProxyError
 from swarmpy.sim.fakes.routes import SimProxy
+from tests import haproxies
 from tests.contracts.proxy_site import DEAD, Reply, Site, config, self_signed
 
 root = pytest.mark.root
@@ -49,6 +50,19 @@ class Real(Site):
                     found.append((await reply.json())["task"] if reply.ok else reply.status)
         return found
 
+    async def websocket(self) -> asyncio.Task:
+        """Open one, and return a task that ends when it is closed."""
+        opened = asyncio.Event()
+
+        async def run():
+            async with self.client() as client, client.ws_connect("/ws") as connection:
+                opened.set()
+                await connection.receive()
+
+        task = asyncio.create_task(run())
+        await opened.wait()
+        return task
+
     async def workers(self) -> list[int]:
         return runtime.parse_workers(await runtime.ask(self.process.socket, "show proc"))
 
@@ -64,6 +78,11 @@ class Fake:
     async def apply(self, routes):
         return await self.proxy.apply("", config(routes))
 
+    async def websocket(self) -> asyncio.Task:
+        opened = asyncio.create_task(self.proxy.stream("a.test"))
+        await asyncio.sleep(0)
+        return opened
+
     async def get(self, host: str, path: str = "/") -> Reply:
         if not self.proxy.is_running():
             return Reply(0)
@@ -77,10 +96,12 @@ class Fake:
 
 
 @pytest.fixture
-async def site(request):
+async def site(request, monkeypatch):
     if getattr(request, "param", "") == "fake":
         yield Fake()
         return
+    if other := os.environ.get(haproxies.VARIABLE):
+        monkeypatch.setattr("swarmpy.model.haproxy.SEARCH_PATH", other)
     parent = Path(tempfile.mkdtemp())  # pytest's directories are closed to other users
     parent.chmod(0o755)
     (namespace := parent / "net").touch()
@@ -98,6 +119,7 @@ async def site(request):
 
 both = pytest.mark.parametrize("site", ["fake", pytest.param("real", marks=root)], indirect=True)
 A = "a.test,tls=off"
+AT_ONCE = f"{A},hold-timeout=0"
 
 # ---------------------------------------------------------------- the contract
 
@@ -106,7 +128,7 @@ A = "a.test,tls=off"
 async def test_the_longest_prefix_of_the_exact_host_wins(site):
     await site.apply(
         {"*.a.test,tls=off;a.test,tls=off": "t1", "a.test/api,tls=off;x.a.test/api,tls=off": "t2",
-         "a.test/api/v2,tls=off": "t3", "b.test,tls=off": ""}
+         "a.test/api/v2,tls=off": "t3", "b.test,tls=off,hold-timeout=0": ""}
     )  # fmt: skip
     expected = {
         "a.test/": "t1", "a.test/api": "t2", "a.test/api/": "t2", "a.test/apis": "t1", "a.test/api/v2/x": "t3",
@@ -140,7 +162,7 @@ async def test_a_removed_task_gets_no_new_request_and_is_busy_until_its_last_end
 async def test_counters_and_the_access_log_survive_a_reload(site):
     await site.apply({A: "t1"})
     await site.get("a.test", "/one")
-    await site.apply({A: "", "b.test": "t2"})
+    await site.apply({AT_ONCE: "", "b.test": "t2"})
     await site.get("a.test", "/two")
     counts = (await site.proxy.counters())["web"].stable
     assert (counts.responses, sum(counts.latency)) == ((0, 1, 0, 0, 1), 1)
@@ -169,7 +191,7 @@ async def test_a_task_is_counted_while_it_is_a_server_and_the_proxys_own_errors_
     await site.apply({A: "t1 t2", "b.test": ""})
     await site.answers(2)
     assert [await outcomes(site, task) for task in ("t1", "t2")] == [(3, 0, 0)] * 2
-    await site.apply({A: "", "b.test": ""})
+    await site.apply({AT_ONCE: "", "b.test": ""})
     assert await site.answers(1) == [503]
     assert [await outcomes(site, task) for task in ("t1", "t2")] == [(3, 0, 0)] * 2
     await site.apply({A: "t1", "b.test": ""})
@@ -210,7 +232,7 @@ async def test_a_version_without_a_task_is_skipped_but_at_0_percent_only_preview
         "| 0% t3": (503, "t3"), "t1": ("t1", "t1"),
     }  # fmt: skip
     for tasks, (ordinary, preview) in expected.items():
-        await site.apply({A: tasks})
+        await site.apply({AT_ONCE: tasks})
         assert await site.answers(4) + await site.answers(1, preview=True) == [*[ordinary] * 4, preview], (
             tasks
         )
@@ -455,19 +477,21 @@ async def test_a_connection_that_cannot_be_opened_is_retried_on_another_task(sit
 
 
 @root
-async def test_https_fails_for_a_host_without_a_usable_certificate(site):
+async def test_a_host_without_a_usable_certificate_gets_an_untrusted_one(site):
+    async def is_placeholder(host):
+        return "swarmpy placeholder" in (await site.curl(f"https://{host}", "-I", "-w", "%{certs}")).body
+
     routes = {"a.test;*.c.test": "t1", "b.test;plain.c.test,tls=off": "t2"}
     await site.apply(routes)
-    assert (await site.curl("https://a.test")).status == 0
+    assert await is_placeholder("a.test")
     pems = {"a.test": self_signed("a.test"), "*.c.test": self_signed("*.c.test"), "b.test": b"junk"}
     assert list(await site.apply(routes, Certificates(pems))) == ["b.test"]
     assert (await site.curl("https://a.test", to="[::1]")).head.startswith("HTTP/2 200")
     assert (await site.curl("https://x.c.test", "--http1.1")).seen["x-forwarded-proto"] == "https"
-    assert [
-        (await site.curl(f"https://{host}")).status for host in ("b.test", "127.0.0.1", "plain.c.test")
-    ] == [0, 0, 421]
+    assert [await is_placeholder(host) for host in ("a.test", "b.test", "127.0.0.1")] == [False, True, True]
+    assert (await site.curl("https://plain.c.test")).status == 421
     assert list(await site.apply(routes, Certificates({"a.test": b"junk"}))) == ["a.test"]
-    assert (await site.curl("https://a.test")).task == "t1", "it keeps the previous certificate"
+    assert not await is_placeholder("a.test"), "it keeps the previous certificate"
     assert len(list(site.directory.glob("*.pem"))) == 1
 
 

@@ -39,9 +39,11 @@ from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read_frames
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
+from swarmpy.adapters.routes import access_log as proxy_log
 from swarmpy.adapters.routes import config as proxy_files
 from swarmpy.adapters.routes import runtime as proxy_runtime
 from swarmpy.adapters.routes import servers as proxy_servers
+from swarmpy.adapters.routes import sessions as proxy_sessions
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
@@ -1265,7 +1267,7 @@ _ROUTE_TEXTS = st.builds(
     st.lists(
         st.sampled_from(
             [",port=81", ",tls=off", ",tls=secret:s", ",strip-path=true", ",redirect=c.test", ",sticky=true",
-             ",health=/up/?a=b",
+             ",health=/up/?a=b", ",hold-timeout=0", ",compress=true", ",hsts=36h", ",rate-limit=5/m", ";*/x",
              ",allow=::1", ",idle-timeout=9s", ",protocol=h2c", ",basic-auth=u:$5$s$" + "a" * 43, ";d.test"]
         ),
         max_size=5, unique=True,
@@ -1333,16 +1335,17 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
             assert shape(route._replace(**{field: wrap(raw)})) == shape(route._replace(**{field: wrap("a")}))
 
 
-@target(_joined("1 ", "-1 ", "web:1 ", "t.80 ", "worker ", " be=", " srv=", "²"))
+@target(_joined("1 ", "-1 ", "web:1 ", "t.80 ", "worker ", " be=", " srv=", "²", "LH:hops ", "0x1: "))
 def proxy_replies(line: str) -> None:
     for parse in (
         proxy_runtime.parse_workers,
         proxy_runtime.parse_servers,
-        proxy_runtime.parse_sessions,
+        proxy_sessions.parse_sessions,
+        proxy_sessions.parse_marks,
     ):
         assert len(parse([line])) <= 1
     assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
-    assert proxy_runtime.parse_failed_reloads([line]) >= 0
+    assert proxy_runtime.parse_reloads([line])[0] >= 0
     stats = ["# pxname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx", "web:1,,2"]
     assert (
         proxy_runtime.parse_counters(stats, [f"0x1: key={line} http_req_cnt={line}"])["web:1"].requests == 2
@@ -1353,5 +1356,5 @@ def proxy_replies(line: str) -> None:
     assert rows["web:1/t.80"].sent >= 0
     pending, waiting = proxy_servers.parse_pending([line, f" be=a:1 srv=t.80  age={line}  rq[an=8h rp[an=0h"])
     assert waiting <= pending
-    entry = proxy_runtime.parse_access(line)
+    entry = proxy_log.parse(line)
     assert entry is None or entry.duration_ms >= 0

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.labels.routes import LABEL
+from swarmpy.model.labels.routes import LABEL, Route, Settings
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.host_usage import HostPort, HostUsage
 from swarmpy.model.network.tables import before_full_routes
 from swarmpy.model.specs import service_view
@@ -17,6 +18,7 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.local_tables import desired_mesh
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import tables
+from swarmpy.plan.network.draining import GAP_REQUEST_TIMEOUT, REQUEST_TIMEOUT, request_timeout
 from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.plan.routes.proxy import proxy_config
 from swarmpy.state.changes import Put
@@ -174,7 +176,7 @@ def test_older_nodes_are_named_and_get_no_routed_task():
 def test_a_node_with_0_3_gets_routes_without_the_options_that_it_cannot_read():
     cluster = Cluster(make_node("a", feature_level=3), make_node("old", feature_level=2))
     full = "a.test,port=80,health=/up"
-    assert "ignore health in routes until they are upgraded: old" in cluster.deploy("web", full, 2)
+    assert "cannot apply health to routes until they are upgraded: old" in cluster.deploy("web", full, 2)
     assert cluster.state.cluster.feature_level == 3
     for table, health in ((cluster.table(), "/up"), (before_full_routes(cluster.table()), "")):
         assert [one.route.health for one in proxy_config(table, None).backends] == [health]
@@ -189,6 +191,53 @@ def test_new_options_need_upgraded_managers():
     cluster.put(Put(replace(cluster.state.nodes["node-a"], manager_address="192.0.2.1:2377")))
     with pytest.raises(ClusterError, match=r"routes with health need swarmpy 0\.4\.0"):
         cluster.deploy("web", "a.test;b.test, health = /up")
+
+
+@pytest.mark.parametrize("route", ["a.test,protocol=https", "a.test,rate-limit=5/s", "*"])
+def test_what_an_older_node_must_not_leave_out_is_refused_but_stays_if_it_joins_later(route):
+    cluster, old = Cluster(make_node("a", feature_level=3)), make_node("old", feature_level=2)
+    cluster.deploy("web", f"b.test;{route}")
+    cluster.put(Put(old))
+    cluster.deploy("web", f"b.test;{route}", 2)
+    served = {one.route for one in proxy_config(before_full_routes(cluster.table()), None).backends}
+    assert served - {Route("a.test"), Route("a.test", maintenance=True)} == {Route("b.test")}
+    assert (Route("a.test", maintenance=True) in served) == ("https" in route)
+    with pytest.raises(ClusterError, match=r"0\.4\.0 or later on every node: upgrade old"):
+        cluster.deploy("other", route.replace("a.test", "c.test").replace("*", "*/x"))
+
+
+def test_new_settings_need_upgraded_nodes_and_reach_the_proxies():
+    cluster = Cluster()
+    with pytest.raises(ClusterError, match=r"--route-trusted-hops needs swarmpy 0\.4\.0"):
+        cluster.configure(trusted_hops="2")
+    cluster = Cluster(make_node("a", feature_level=3))
+    cluster.configure(trusted_hops="2", max_header_size="128k")
+    cluster.deploy("web", "a.test")
+    assert proxy_config(cluster.table(), None).settings == Settings(trusted_hops=2, max_header_size=2**17)
+
+
+def test_a_proxy_knows_of_its_nodes_drain_and_of_lost_tasks():
+    cluster = Cluster(make_node("a", feature_level=3), make_node("b", feature_level=3))
+    cluster.deploy("web", "a.test,port=80")
+    cluster.set_node("b", availability="drain")
+    cluster.settle()
+    table = cluster.table()
+    assert [proxy_config(table, None, f"node-{name}").draining for name in "ab"] == [False, True]
+    [task] = table.endpoints
+    assert proxy_config(table, None, "node-b", {task.vtep}).lost == {task.id}
+
+
+def test_requests_are_held_and_the_drain_is_short_only_while_a_next_task_is_coming():
+    cluster = Cluster()
+    cluster.deploy("web", "a.test,port=80", 2)
+    cluster.settle()
+    for replicas, hold, wait in ((1, 30, REQUEST_TIMEOUT), (0, 0, REQUEST_TIMEOUT)):
+        task = cluster.running("web")[0]
+        cluster.deploy("web", "a.test,port=80", replicas)
+        [backend] = proxy_config(cluster.table(), None).backends
+        assert (backend.route.hold_timeout, request_timeout(cluster.state, task)) == (hold, wait)
+    cluster.deploy("web", "a.test,port=80", 1)
+    assert request_timeout(cluster.state, task) == GAP_REQUEST_TIMEOUT
 
 
 @pytest.mark.parametrize("config", [None, {"Parallelism": 1}, {"Order": ""}])
@@ -289,8 +338,20 @@ def test_explain_finds_the_route_of_a_url(reference, name, summary):
     cluster.deploy("api", "a.test/api,tls=off", 0)
     cluster.settle(80)
     found = explain(cluster.state, reference)
-    assert (found.kind, found.name, found.summary[: len(summary)]) == ("route", name, summary)
-    assert f"route {name} {found.summary}" in explain(cluster.state, found.id).notes
+    assert (found.kind, found.name, summary in found.summary) == ("route", name, True)
+    assert any(note.startswith(f"route {name} {summary}") for note in explain(cluster.state, found.id).notes)
+
+
+def test_explain_finds_a_catch_all_route_and_says_why_its_task_is_not_ready():
+    cluster = Cluster(make_node("a", feature_level=3))
+    cluster.deploy("web", "*,port=443")
+    [task] = cluster.tasks()
+    status = replace(task.status, state=TaskState.STARTING, message="waiting: the port speaks TLS")
+    cluster.put(Put(replace(task, status=status)))
+    assert explain(cluster.state, "http://any.test/x").summary.endswith(
+        "answers 503 after holding a request for 30 s, because no task of service web is ready for it "
+        "(the port speaks TLS)"
+    )
 
 
 def test_explain_says_that_no_route_serves_a_url():

@@ -1,4 +1,4 @@
-"""One readiness probe over HTTP/1.1 or h2c, from inside a container's network namespace.
+"""One readiness probe over HTTP/1.1, HTTPS or h2c, from inside a container's network namespace.
 
 The connection needs no route or firewall rule of the cluster, and the image needs no tools. Only the status
 is read, within a limit on size.
@@ -10,6 +10,9 @@ import asyncio
 import os
 import re
 import socket
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 from swarmpy.adapters.linux.netns import run_in_netns
@@ -20,6 +23,10 @@ MAX_BYTES = 256 * 1024
 """How much of a reply is read while looking for its status."""
 CLOSED = Answer(error="the connection was closed")
 NOT_HTTP = Answer(error="the reply is not HTTP/1.1: check the route's port and protocol")
+NOT_TLS = Answer(error="the TLS handshake failed: if the port serves plain HTTP, remove protocol=https")
+ONLY_TLS = Answer(error="the port speaks TLS: add protocol=https to the route")
+HANDSHAKE_TIMEOUT = 1.0
+"""Seconds for finding out whether a port speaks TLS. A plain server may wait for more."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9]{2})\s")
 _STATUS_LINE_START = len(b"HTTP/1.1 200 ")
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
@@ -33,20 +40,52 @@ class _Exchange(Protocol):
 
 async def ask(pid: int, probe: Probe) -> Answer:
     """Send `probe` from the network namespace of a process. There is no timeout."""
-    family = socket.AF_INET6 if ":" in probe.address else socket.AF_INET
     try:
-        with run_in_netns(f"/proc/{pid}/ns/net", socket.socket, family) as sock:
-            sock.setblocking(False)
-            await asyncio.get_running_loop().sock_connect(sock, (probe.address, probe.port))
-            reader, writer = await asyncio.open_connection(sock=sock.dup())  # the transport closes its own
-            try:
-                return await _exchange(reader, writer, probe)
-            finally:
-                writer.transport.abort()
+        async with _connected(pid, probe, tls=probe.protocol == "https") as (reader, writer):
+            answer = await _exchange(reader, writer, probe)
     except NetworkError as error:
         return Answer(error=str(error))
+    except ssl.SSLError:
+        return NOT_TLS
+    except ConnectionResetError:
+        answer = CLOSED
     except OSError as error:
         return Answer(error=os.strerror(error.errno).lower()) if error.errno else CLOSED
+    # Servers with TLS meet a plain request by closing, with an alert, or with status 400.
+    is_doubtful = probe.protocol != "https" and answer.status in (0, 400)
+    return ONLY_TLS if is_doubtful and await _speaks_tls(pid, probe) else answer
+
+
+async def _speaks_tls(pid: int, probe: Probe) -> bool:
+    with suppress(NetworkError, OSError):  # TimeoutError is one
+        async with asyncio.timeout(HANDSHAKE_TIMEOUT), _connected(pid, probe, tls=True):
+            return True
+    return False
+
+
+@asynccontextmanager
+async def _connected(
+    pid: int, probe: Probe, *, tls: bool
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    family = socket.AF_INET6 if ":" in probe.address else socket.AF_INET
+    with run_in_netns(f"/proc/{pid}/ns/net", socket.socket, family) as sock:
+        sock.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(sock, (probe.address, probe.port))
+        reader, writer = await asyncio.open_connection(sock=sock.dup())  # the transport closes its own
+        try:
+            if tls:
+                await writer.start_tls(_accepting_any_certificate(), server_hostname=probe.host)
+            yield reader, writer
+        finally:
+            writer.transport.abort()
+
+
+def _accepting_any_certificate() -> ssl.SSLContext:
+    """As the proxy does: a task's certificate is usually its own, and names no address."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
 
 
 async def _exchange(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, probe: Probe) -> Answer:

@@ -6,14 +6,13 @@ import hashlib
 import json
 import ssl
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.model.labels.routes import AUTO
-from swarmpy.model.routes import Backend, Certificates
+from swarmpy.model.labels.routes import ANY_HOST
+from swarmpy.model.routes import Certificates
 
 _INDEX = "certificates.json"
 _PLACEHOLDER = "placeholder.crt"
@@ -55,18 +54,12 @@ def store(process: MasterProcess, certificates: Certificates) -> StoredCertifica
     return stored
 
 
-def with_placeholders(
-    process: MasterProcess, stored: StoredCertificates, backends: Iterable[Backend]
-) -> dict[str, str]:
-    """Return each host's file, with an untrusted certificate for the hosts that wait for HTTP-01.
+def with_placeholder(process: MasterProcess, stored: StoredCertificates) -> dict[str, str]:
+    """Return each host's file, with an untrusted certificate for ANY_HOST unless it has one.
 
-    A CDN that reaches the nodes only by HTTPS needs a handshake to forward the challenge. Raises OSError.
+    A CDN that reaches the nodes only by HTTPS needs a handshake to forward an HTTP-01 challenge, and a load
+    balancer needs one to ask for the node's health. Raises OSError.
     """
-    hosts = {backend.route.host for backend in backends if backend.route.tls == AUTO}
-    uncovered = [host for host in hosts if not {host, f"*.{host.partition('.')[2]}"} & stored.paths.keys()]
-    waiting = [host for host in uncovered if not host.startswith("*")]
-    if not stored.thumbprint or not waiting:
-        return stored.paths
     path = process.directory / _PLACEHOLDER
     if not path.exists():
         from swarmpy.pki import routes as pki
@@ -74,7 +67,7 @@ def with_placeholders(
         now = time.time_ns()
         bundle = pki.issue(*pki.create_ca("swarmpy placeholder", now), "placeholder.invalid", now)
         process.write(_PLACEHOLDER, (bundle.chain + bundle.key).encode())
-    return {**dict.fromkeys(waiting, str(path)), **stored.paths}
+    return {ANY_HOST: str(path), **stored.paths}
 
 
 def _problem(path: Path) -> str:

@@ -1,38 +1,49 @@
 """Rendering of HAProxy's configuration files. Pure.
 
 One frontend finds a request's backend in a map, by the longest prefix of HOST/PATH/. Each route has a
-backend, which applies its options, and during a canary release a second one. Text is never escaped: `word`
-refuses whatever could need that.
+backend (backends.py), and during a canary release a second one.
 """
 
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from importlib import resources
 
-from swarmpy.model.labels.routes import AUTO, DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT, OFF, Route, Settings
-from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConfig, Server
+from swarmpy.adapters.routes import access_log
+from swarmpy.adapters.routes import backends as route_backends
+from swarmpy.adapters.routes.backends import RESUME, cookie_name, stream_marks
+from swarmpy.adapters.routes.syntax import TLS, page, with_lua, word
+from swarmpy.model.labels.routes import (
+    ANY_HOST,
+    AUTO,
+    DEFAULT_IDLE_TIMEOUT,
+    HEALTH_PATH,
+    MAX_IDLE_TIMEOUT,
+    Settings,
+)
+from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConfig
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
-from swarmpy.ports.routes import ProxyError
 
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
-NO_ROUTE, LATENCY_TABLE, ACCESS_RING = "no-route", "latency", "access"
+SCRIPT_FILE = "requests.lua"
+NO_ROUTE, LATENCY_TABLE = "no-route", "latency"
 TURNS_TABLE = "turns"
 PREVIEW = "swarmpy-canary"
 """The name of the header and of the cookie that choose a version."""
-MIN_TUNNEL_TIMEOUT = 3600
-"""Seconds for which a WebSocket may be idle, unless the route allows more."""
-_WORD = re.compile(r"[A-Za-z0-9._~@:+*/$-]+")
-_PAGE = "<!doctype html><title>{0}</title><h1>{0}</h1><p>{1}</p>"
-_MAINTENANCE = _PAGE.format("Down for maintenance", "Please try again in a few minutes.")
-_NOT_FOUND = _PAGE.format("Not found", "No service has a route for this address.")
-_TLS = "{ ssl_fc } or { so_name -m str tls }"
-_SECURE = "{ var(txn.scheme) -m str https }"
-
-_CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 5s"
-"""HAProxy's defaults. Version 2.6 omits them in `add server`, and then opens a connection per request."""
+MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
+"""Requests that may wait for a task. One takes two buffers at most, and the rest of its body stays unread."""
+MAX_HOPS = 16
+"""How often a request may pass through RESUME. Each time takes a connection and its buffers."""
+HEADER_ROOM = 8192
+"""Bytes of a buffer beyond the limit on headers. HAProxy needs 2 KiB, and larger headers that fit get 431."""
+_OWN_HEADERS = 512
+"""Bytes of the X-Forwarded headers, at most."""
+_SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
+_RESUME_STATE = " unique-id-format %[var(txn.route)]/%[var(txn.start)]/%[var(txn.hops,0)]/%[var(txn.last,0)]"
+"""What RESUME gets in the PROXY protocol header."""
+_NO_RETRY = " http-request disable-l7-retry if { var(txn.last) -m found }"
 
 _HANDOVER_RULES = (
     " http-request set-var(txn.route) str(handover) if { stopping }",
@@ -51,57 +62,47 @@ class Rendered:
     generation: str
 
 
-def word(text: str) -> str:
-    """Return `text` if it is a single word to HAProxy. Raises ProxyError."""
-    if not _WORD.fullmatch(text):
-        raise ProxyError(f"cannot configure the proxy: unexpected characters in {text[:60]!r}")
-    return text
-
-
 def _words(texts: Iterable[str]) -> str:
     return " ".join(map(word, texts))
-
-
-def server_name(server: Server) -> str:
-    """Return TASKID.PORT."""
-    return f"{word(server.task_id)}.{server.port:d}"
-
-
-def server_arguments(backend: Backend, server: Server) -> str:
-    """Return what follows a server's name, in the file and in `add server`."""
-    protocol = " proto h2" if backend.route.protocol == "h2c" else ""
-    return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{protocol}"
 
 
 def render(
     config: ProxyConfig, directory: str, certificates: Mapping[str, str], thumbprint: str, *, ipv6: bool
 ) -> Rendered:
-    """Render the files for `directory`. `certificates` has each host's file, named for its content."""
+    """Render the files for `directory`. `certificates` has each host's file, named for its content, and
+    under ANY_HOST the one for all other names.
+    """
     routes = [backend.route for backend in config.backends]
     files = {
         "routes.map": _route_map(config.backends),
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
         "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
-        "certificates.list": "".join(
-            f"{word(path)} {word(host)}\n" for host, path in sorted(certificates.items())
+        "certificates.list": "".join(  # ANY_HOST sorts first, and the first is the default
+            f"{word(path)} {'default.invalid' if host == ANY_HOST else word(host)}\n"
+            for host, path in sorted(certificates.items())
         ),
+        SCRIPT_FILE: _SCRIPT,
     }
     lines = [
-        *_preamble(word(directory), max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
+        *_globals(word(directory), config.settings),
+        *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
         *_listeners(config.settings, directory, ipv6=ipv6),
         *_HANDOVER_RULES,
         *_forwarded_headers(config.settings),
-        *_dispatch(directory, thumbprint),
+        *_health(draining=config.draining),
+        *_dispatch(directory, thumbprint, config),
         *_choose_version([one for one in config.backends if one.canary], directory),
         " use_backend %[var(txn.route)]",
         f" default_backend {NO_ROUTE}",
+        *stream_marks(),
         *_latency(directory),
+        *_resume_frontend(directory),
         f"backend {TURNS_TABLE}",
         " stick-table type string len 128 size 1m store gpc0",
         *_handover_backend(directory),
         f"backend {NO_ROUTE}",
-        f" http-request return status 404 content-type text/html string '{_NOT_FOUND}'",
-        *(line for backend in config.backends for line in _backend(backend, config.settings)),
+        page(404, "Not found", "No service has a route for this address."),
+        *(line for one in config.backends for line in route_backends.render(one, config.settings, directory)),
     ]
     structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
@@ -124,7 +125,7 @@ def _route_map(backends: Iterable[Backend]) -> str:
     return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))
 
 
-def _preamble(directory: str, client_timeout: int) -> list[str]:
+def _globals(directory: str, settings: Settings) -> list[str]:
     return [
         f" stats socket {directory}/{WORKER_SOCKET} mode 600 level admin",
         " stats maxconn 64",
@@ -134,10 +135,20 @@ def _preamble(directory: str, client_timeout: int) -> list[str]:
         " ssl-default-bind-options ssl-min-ver TLSv1.2",
         " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
         " ssl-load-extra-files none",
-        f"ring {ACCESS_RING}",
+        f" tune.bufsize {settings.max_header_size + HEADER_ROOM:d}",
+        " tune.http.maxhdr 256",  # over HTTP/2, browsers send each cookie as a header
+        f" setenv MAX_HELD {MAX_HELD}",
+        f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
+        *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
+        f"ring {access_log.RING}",
         " format raw",
         " maxlen 1024",
         " size 262144",
+    ]
+
+
+def _defaults(client_timeout: int) -> list[str]:
+    return [
         "defaults",
         " mode http",
         " balance roundrobin",
@@ -157,7 +168,7 @@ def _preamble(directory: str, client_timeout: int) -> list[str]:
 
 def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[str]:
     yield "frontend routes"
-    tls = f"ssl crt-list {directory}/certificates.list strict-sni alpn h2,http/1.1"
+    tls = f"ssl crt-list {directory}/certificates.list alpn h2,http/1.1"
     for port, options in ((settings.http_port, ""), (settings.https_port, f" {tls}")):
         # One line for both IP versions, because each line loads its own copy of the certificates.
         yield f" bind 0.0.0.0:{port:d}{f',:::{port:d} v6only' if ipv6 else ''}{options}"
@@ -165,9 +176,8 @@ def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[st
         yield f" bind unix@{directory}/run/{name}.sock accept-proxy name {name}"
     for network in settings.proxy_protocol:
         yield f" tcp-request connection expect-proxy layer4 if {{ src {word(network)} }}"
-    yield f" log ring@{ACCESS_RING} local0"
-    yield " option dontlognull"
-    yield ' log-format "%[var(txn.start)] %[var(txn.client)] %HM %[var(txn.host)] %ST %B %Ta %b %s %HPO"'
+    yield from access_log.directives()
+    yield _RESUME_STATE
 
 
 def _forwarded_headers(settings: Settings) -> Iterator[str]:
@@ -175,10 +185,11 @@ def _forwarded_headers(settings: Settings) -> Iterator[str]:
     yield " http-request set-var(txn.start) date(0,ms)"
     yield " http-request set-var(txn.client) src"
     yield " http-request set-var(txn.scheme) str(http)"
-    yield f" http-request set-var(txn.scheme) str(https) if {_TLS}"
+    yield f" http-request set-var(txn.scheme) str(https) if {TLS}"
     if settings.trusted_proxies:
         yield from (f" acl trusted src {word(network)}" for network in settings.trusted_proxies)
-        yield " http-request set-var(txn.client) req.hdr_ip(x-forwarded-for,-1) if trusted"
+        for hop in range(1, settings.trusted_hops + 1):  # a shorter list leaves its first address
+            yield f" http-request set-var(txn.client) req.hdr_ip(x-forwarded-for,-{hop}) if trusted"
         yield " acl forwarded_https req.hdr(x-forwarded-proto,-1) -i https"
         yield " http-request set-var(txn.scheme) str(https) if trusted forwarded_https"
     yield " http-request del-header x-forwarded- -m beg"
@@ -189,13 +200,27 @@ def _forwarded_headers(settings: Settings) -> Iterator[str]:
     yield " http-request set-header X-Real-IP %[var(txn.client)]"
 
 
-def _dispatch(directory: str, thumbprint: str) -> Iterator[str]:
+def _health(*, draining: bool) -> Iterator[str]:
+    """Answer load balancers, whatever host they name. They ask too often to be logged."""
+    status, text = (503, "draining") if draining else (200, "ok")
+    yield f" acl health path -m str {HEALTH_PATH}"
+    yield " http-request set-log-level silent if health"
+    yield (
+        f" http-request return status {status} content-type text/plain string {text}"
+        " hdr Cache-Control no-store if health"
+    )
+
+
+def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[str]:
     """Choose the backend. The path is matched as a task may read it, so that no other spelling of it avoids
     a route's restrictions: decoded, without parameters or repeated slashes, and never with dot segments.
     """
     lookup = f"concat(,txn.path,/),map_beg({directory}/routes.map)"
+    unmatched = "unless { var(txn.route) -m found }"
     yield " http-request deny deny_status 400 unless { req.fhdr(host) -m reg '^[][A-Za-z0-9._:-]+$' }"
     yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
+    too_large = page(431, "Request headers too large", "Deleting the cookies of this site may help.")
+    yield f"{too_large} if {{ req.hdrs,length gt {config.settings.max_header_size + _OWN_HEADERS:d} }}"
     yield """ http-request set-var(txn.path) "path,url_dec,regsub(';[^/]*','',g),regsub('//+',/,g)\""""
     yield " http-request deny deny_status 400 unless { var(txn.path) -m beg / }"
     yield " http-request deny deny_status 400 if { var(txn.path) -m reg '/[.][.]?(/|$)' }"
@@ -209,9 +234,13 @@ def _dispatch(directory: str, thumbprint: str) -> Iterator[str]:
     yield f" http-request set-var(txn.route) var(txn.host),{lookup}"
     yield (
         f""" http-request set-var(txn.route) "var(txn.host),regsub('^[^.]+',*),{lookup}\""""
-        " unless { var(txn.route) -m found }"
+        f" {unmatched}"
     )
-    yield " http-request disable-l7-retry unless METH_GET"  # a task may have acted on anything else
+    if any(backend.route.host == ANY_HOST for backend in config.backends):
+        yield f" http-request set-var(txn.route) str({ANY_HOST}),{lookup} {unmatched}"
+    # A task may have acted on any other method, and HAProxy keeps no copy of a body that is still arriving.
+    yield " http-request set-var(txn.last) int(1) if !METH_GET or { req.body_size gt 0 }"
+    yield _NO_RETRY
 
 
 def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str]:
@@ -226,7 +255,7 @@ def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str
     yield f" http-request set-var(txn.share) var(txn.route),map_str_int({directory}/{SHARES_FILE})"
     for backend in backends:
         if backend.canary and backend.route.sticky:
-            cookie, this = _cookie(backend), f"{{ var(txn.route) -m str {word(backend.name)} }}"
+            cookie, this = cookie_name(backend), f"{{ var(txn.route) -m str {word(backend.name)} }}"
             returning = f"{{ req.cook({cookie}-canary) -m str {backend.canary.version:d} }}"
             yield f"{choose} str(stable) if {this} {{ req.cook({cookie}) -m found }}"
             yield f"{choose} str(sticky) if {this} {returning} {{ {share} gt 0 }}"
@@ -253,82 +282,37 @@ def _latency(directory: str) -> Iterator[str]:
     yield " stick-table type string len 128 size 1m store http_req_cnt"
 
 
+def _resume_frontend(directory: str) -> Iterator[str]:
+    """Take a request to its route's backend again. One for a canary stays there only if it has no choice."""
+    state = "fc_pp_unique_id,field({},/)".format
+    yield f"frontend {RESUME}"
+    yield f" bind unix@{directory}/run/{RESUME}.sock accept-proxy"
+    yield from access_log.directives("%[var(txn.path)]")
+    yield _RESUME_STATE
+    yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
+    yield f" http-request set-var(txn.start) {state(2)},add(0)"
+    yield f" http-request set-var(txn.hops) {state(3)},add(1)"
+    yield f" http-request set-var(txn.last) int(1) if {{ {state(4)} -m str 1 }}"
+    yield _NO_RETRY
+    yield " http-request set-var(txn.client) req.hdr_ip(x-forwarded-for)"
+    yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
+    yield " http-request set-var-fmt(txn.path) %[req.fhdr(x-forwarded-prefix)]%[path]"
+    yield f" http-request set-var(txn.reason) str(hops) if {{ var(txn.hops) -m int gt {MAX_HOPS} }}"
+    yield " http-request deny deny_status 503 if { var(txn.reason) -m found }"
+    yield (
+        f" http-request set-var(txn.route) var(txn.route),concat({CANARY_SUFFIX})"
+        f" if {{ var(txn.route),map_str_int({directory}/{SHARES_FILE}) eq {ALL_REQUESTS} }}"
+    )
+    yield " use_backend %[var(txn.route)]"
+    yield f" default_backend {NO_ROUTE}"
+    yield from stream_marks()
+
+
 def _handover_backend(directory: str) -> Iterator[str]:
     yield "backend handover"
     yield f" timeout server {MAX_IDLE_TIMEOUT}s"  # the new worker applies the route's
     yield " retry-on conn-failure"
-    yield f" use-server tls if {_TLS}"
+    yield f" use-server tls if {TLS}"
     yield " use-server plain if TRUE"
     for name in ("plain", "tls"):
         yield f" server {name} unix@{directory}/run/{name}.sock send-proxy-v2"
-
-
-def _backend(backend: Backend, settings: Settings) -> Iterator[str]:
-    route, name = backend.route, word(backend.name)
-    if route.basic_auth:
-        yield f"userlist {name}"
-        for user, _, password in (entry.partition(":") for entry in route.basic_auth):
-            yield f" user {word(user)} password '{word(password)}'"
-    for pool, servers in backend.pools.items():
-        yield f"backend {pool}"
-        yield from _options(backend, settings)
-        if backend.canary and pool != name:
-            yield from _canary_headers(backend, backend.canary.version)
-        for server in servers:
-            yield f" server {server_name(server)} {server_arguments(backend, server)}"
-
-
-def _options(backend: Backend, settings: Settings) -> Iterator[str]:
-    route, name = backend.route, word(backend.name)
-    yield f" description {word(route.address)} {word(route.protocol)}"
-    yield f" timeout server {route.idle_timeout:d}s"
-    yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
-    if route.allow:
-        yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
-        yield " http-request deny unless allowed"
-    yield from _redirects(route, settings)
-    if route.basic_auth:
-        yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
-    if route.maintenance:
-        yield (
-            f" http-request return status 503 content-type text/html string '{_MAINTENANCE}'"
-            " hdr Retry-After 120 hdr Cache-Control no-store"
-        )
-    if route.strip_path and route.path != "/":
-        prefix = re.sub(r"[.+]", r"[\g<0>]", word(route.path))
-        yield f" http-request replace-path '^{prefix}/*(.*)' '/\\1'"
-        yield f" http-request set-header X-Forwarded-Prefix {route.path}"
-    if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
-        secure = " secure" if _https_only(route) else ""
-        yield f" cookie {_cookie(backend)} insert indirect nocache dynamic httponly{secure}"
-        yield f" dynamic-cookie-key {name}"
-
-
-def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
-    """Keep previews out of shared caches, and a sticky client on this canary."""
-    yield " http-response set-header Cache-Control no-store if { var(txn.version) -m str preview }"
-    if backend.route.sticky:
-        secure = "; Secure" if _https_only(backend.route) else ""
-        cookie = f"{_cookie(backend)}-canary={version:d}; path=/; HttpOnly{secure}"
-        for header in (f"Set-Cookie '{cookie}'", "Cache-Control private"):
-            yield f" http-response add-header {header} if {{ var(txn.version) -m str share }}"
-
-
-def _cookie(backend: Backend) -> str:
-    return f"swarmpy-{word(backend.name).rpartition(':')[2]}"
-
-
-def _https_only(route: Route) -> bool:
-    return route.tls != OFF and route.https_redirect
-
-
-def _redirects(route: Route, settings: Settings) -> Iterator[str]:
-    host = word(route.redirect) if route.redirect else "%[var(txn.host)]"
-    https = f" http-request redirect code 308 location {settings.origin(host, secure=True)}%[pathq]"
-    if route.tls == OFF:  # a client may have used another host's certificate
-        yield f" http-request deny deny_status 421 if {_TLS}"
-    elif route.https_redirect:
-        yield f"{https} unless {_SECURE}"
-    if route.redirect:
-        yield f"{https} if {_SECURE}"
-        yield f" http-request redirect code 308 location {settings.origin(host, secure=False)}%[pathq]"

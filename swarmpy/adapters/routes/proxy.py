@@ -16,11 +16,13 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.adapters.routes import certificates, runtime
+from swarmpy.adapters.routes import access_log, backends, certificates, runtime
 from swarmpy.adapters.routes import config as files
 from swarmpy.adapters.routes.counters import RequestTotals
 from swarmpy.adapters.routes.process import MasterProcess
 from swarmpy.adapters.routes.servers import read_servers
+from swarmpy.adapters.routes.sessions import Sessions
+from swarmpy.adapters.routes.syntax import word
 from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
 from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import TaskTraffic, Versions
@@ -35,7 +37,7 @@ MAX_SILENCE = 20.0
 """Seconds for which a running process may fail to answer before it is replaced."""
 KEPT_LOG_LINES = 2000
 """Lines of the access log that are carried over a reload."""
-_SHOW_LOG = f"show events {files.ACCESS_RING}"
+_SHOW_LOG = f"show events {access_log.RING}"
 
 
 class HAProxy:
@@ -50,6 +52,7 @@ class HAProxy:
         """The configuration whose servers the current worker has, and that worker's PID."""
         self._retired: dict[int, set[runtime.ServerKey]] = {}
         """By worker, the servers that are no longer wanted but still have connections."""
+        self._sessions = Sessions(self._process.socket)
         self._silent_since: float | None = None
         self._totals = RequestTotals(directory)
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
@@ -79,7 +82,7 @@ class HAProxy:
         stored = certificates.store(process, config.certificates) if config.certificates else None
         stored = stored or certificates.load(process)
         ipv6 = os.path.exists("/proc/net/if_inet6")
-        paths = certificates.with_placeholders(process, stored, config.backends)
+        paths = certificates.with_placeholder(process, stored)
         rendered = files.render(config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6)
         for name, text in rendered.files.items():
             process.write(name, text.encode())
@@ -123,20 +126,20 @@ class HAProxy:
         log = await runtime.ask(self._worker_socket, _SHOW_LOG)
         await self._count()
         await self._count_tasks()
-        failures = runtime.parse_failed_reloads(await runtime.ask(self._process.socket, "show proc"))
+        reloads, _ = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
         await _in_thread(self._process.reload)
-        await self._wait_loaded(generation, failures)
+        await self._wait_loaded(generation, reloads)
         self._earlier_log += log
 
-    async def _wait_loaded(self, generation: str, failures: int = 0) -> None:
+    async def _wait_loaded(self, generation: str, reloads: int = 0) -> None:
         """Wait until the new worker and the master answer. The master ignores signals until then.
 
-        `failures` is the number of its reloads that had failed before this one.
+        `reloads` is the number of its reloads before this one.
         """
         try:
             async with asyncio.timeout(LOAD_TIMEOUT):
                 while not await self._has_loaded(generation):
-                    if await self._has_failed(failures):
+                    if await self._has_failed(reloads):
                         await _in_thread(self._process.check)
                         raise ProxyError("HAProxy could not start a worker with the new configuration")
                     await asyncio.sleep(POLL_INTERVAL)
@@ -149,11 +152,10 @@ class HAProxy:
             return loaded == generation and pid in await self._workers()
         return False
 
-    async def _has_failed(self, failures: int) -> bool:
+    async def _has_failed(self, reloads: int) -> bool:
         with suppress(ProxyError):
-            return (
-                runtime.parse_failed_reloads(await runtime.ask(self._process.socket, "show proc")) > failures
-            )
+            count, failed = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
+            return failed and count > reloads
         return False
 
     async def _workers(self) -> list[int]:
@@ -175,13 +177,14 @@ class HAProxy:
             return
         self._synced = None
         wanted = {
-            (pool, files.server_name(server)): (backend, server)
+            (pool, backends.server_name(server)): (backend, server)
             for backend in config.backends for pool, servers in backend.pools.items() for server in servers
         }  # fmt: skip
         retired = {current: await self._set_servers(current, wanted, files.shares(config))}
         for pid in await self._workers():
             if pid != current:
-                retired[pid] = await self._sessions(pid) - wanted.keys()
+                retired[pid] = await self._busy_servers(pid) - wanted.keys()
+        await self._sessions.end_stale(config, retired)
         self._synced, self._retired = (config, current), retired
 
     async def _set_servers(
@@ -199,13 +202,14 @@ class HAProxy:
         commands: list[str] = []
         for key, (backend, server) in wanted.items():
             if key not in present:
-                commands.append(f"add server {'/'.join(key)} {files.server_arguments(backend, server)}")
+                commands.append(f"add server {'/'.join(key)} {backends.server_arguments(backend, server)}")
                 commands += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
+                commands += [f"enable health {'/'.join(key)}"] * backends.is_checked(backend.route)
             if not present.get(key):
                 commands.append(f"enable server {'/'.join(key)}")
         commands += await self._share_commands(pid, shares)
         for key in sorted(present.keys() - wanted.keys()):
-            commands += [f"{verb} server {'/'.join(map(files.word, key))}" for verb in ("disable", "del")]
+            commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
         if commands:
             replies = await run(*commands)
             present = runtime.parse_servers(await run("show servers state"))
@@ -219,20 +223,20 @@ class HAProxy:
         path = self._process.directory / files.SHARES_FILE
         lines = await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"])
         return [
-            f"set map {path} {files.word(name)} {wanted:d}"
+            f"set map {path} {word(name)} {wanted:d}"
             for name, share in runtime.parse_shares(lines).items()
             if share != (wanted := shares.get(name, NO_REQUESTS))
         ]
 
-    async def _sessions(self, pid: int) -> set[runtime.ServerKey]:
-        return runtime.parse_sessions(await runtime.ask_worker(self._process.socket, pid, ["show sess"]))
+    async def _busy_servers(self, pid: int) -> set[runtime.ServerKey]:
+        return {session.server for session in await self._sessions.read(pid)}
 
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
         busy: set[runtime.ServerKey] = set()
         for pid, retired in list(self._retired.items()):
             if retired:
-                busy |= retired & await self._sessions(pid)
+                busy |= retired & await self._busy_servers(pid)
         return frozenset(server.rpartition(".")[0] for _, server in busy)
 
     # ------------------------------------------------------------ reports
@@ -270,12 +274,12 @@ class HAProxy:
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""
-        for entry in filter(None, map(runtime.parse_access, list(self._earlier_log))):
+        for entry in filter(None, map(access_log.parse, list(self._earlier_log))):
             yield entry
         while follow or self._process.pid():
             async with aclosing(self._worker_log(follow=follow)) as lines:
                 async for line in lines:
-                    if parsed := runtime.parse_access(line):
+                    if parsed := access_log.parse(line):
                         yield parsed
             if not follow:
                 return

@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import BUCKETS, STATUS_CLASSES, Counts
 from swarmpy.ports.routes import ProxyError
 
@@ -18,9 +17,6 @@ COMMANDS_PER_LINE = 40
 """A line must fit into HAProxy's buffer of 16 KiB."""
 ServerKey = tuple[str, str]
 """The names of a backend and of one of its servers."""
-_ACCESS_LINE = re.compile(
-    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (.*)", re.ASCII
-)
 
 
 @asynccontextmanager
@@ -69,15 +65,15 @@ def parse_workers(lines: Sequence[str]) -> list[int]:
     return [int(match[1]) for line in lines if (match := re.match(r"(\d{1,9}) +worker ", line, re.ASCII))]
 
 
-def parse_failed_reloads(lines: Sequence[str]) -> int:
-    """Parse `show proc` into the number of reloads that have failed since the last that did not."""
-    matches = (re.match(r"\d+ +master .*\[failed: ?(\d{1,9})\]", line, re.ASCII) for line in lines)
-    return next((int(match[1]) for match in matches if match), 0)
+def parse_reloads(lines: Sequence[str]) -> tuple[int, bool]:
+    """Parse `show proc` into the number of reloads, and whether the last one failed."""
+    matches = (re.match(r"\d+ +master +(\d{1,9}) \[failed: ?(\d{1,9})\]", line, re.ASCII) for line in lines)
+    return next(((int(match[1]), int(match[2]) > 0) for match in matches if match), (0, False))
 
 
 def parse_servers(lines: Sequence[str]) -> dict[ServerKey, bool]:
-    """Parse `show servers state` into whether each of the routes' servers is enabled."""
-    matches = (re.match(r"\d+ (\S+:\S+) \d+ (\S+) \S+ \d+ (\d+) ", line) for line in lines)
+    """Parse `show servers state` into whether each of the tasks' servers is enabled."""
+    matches = (re.match(r"\d+ (\S+:\S+) \d+ (\S+\.\d+) \S+ \d+ (\d+) ", line) for line in lines)
     return {(match[1], match[2]): match[3] == "0" for match in matches if match}
 
 
@@ -85,12 +81,6 @@ def parse_shares(lines: Sequence[str]) -> dict[str, int]:
     """Parse `show map` into the canaries' shares by backend."""
     matches = (re.fullmatch(r"0x\S+ (\S+:\S+) (-?\d{1,3})", line, re.ASCII) for line in lines)
     return {match[1]: int(match[2]) for match in matches if match}
-
-
-def parse_sessions(lines: Sequence[str]) -> set[ServerKey]:
-    """Parse `show sess` into the servers that have a request in progress."""
-    matches = (re.search(r" be=(\S+:\S+) srv=(\S+\.\d+) ", line) for line in lines)
-    return {(match[1], match[2]) for match in matches if match}
 
 
 def parse_counters(stats: Sequence[str], table: Sequence[str]) -> dict[str, Counts]:
@@ -105,15 +95,3 @@ def parse_counters(stats: Sequence[str], table: Sequence[str]) -> dict[str, Coun
         for row in csv.DictReader(stats)
         if ":" in (name := row["# pxname"])
     }
-
-
-def parse_access(line: str) -> AccessEntry | None:
-    """Parse a line of the access log. Returns None for one that is not about an HTTP request."""
-    if (match := _ACCESS_LINE.fullmatch(line)) is None:
-        return None
-    start, client, method, host, status, size, duration, backend, server, path = match.groups()
-    return AccessEntry(
-        at=int(start) * 1_000_000, client=client, method=method, host=host, path=path, status=int(status),
-        size=int(size), duration_ms=max(0, int(duration)), service=backend.rpartition(":")[0],
-        task_id=server.rpartition(".")[0],
-    )  # fmt: skip

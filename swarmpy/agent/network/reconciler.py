@@ -165,10 +165,15 @@ class NetworkReconciler:
             self.changed()
 
     @property
+    def lost_peers(self) -> frozenset[str]:
+        """The addresses of the nodes that this one does not reach."""
+        return self._lost_peers | self._cut_off_peers
+
+    @property
     def effective_tables(self) -> dict[str, NetworkTable]:
         """The tables with the endpoints on lost peers marked as not serving."""
         if self._effective_tables is None:
-            lost = self._lost_peers | self._cut_off_peers
+            lost = self.lost_peers
             self._effective_tables = {
                 key: exclude_lost_peers(table, lost) for key, table in self.tables.items()
             }

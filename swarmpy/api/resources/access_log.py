@@ -80,4 +80,5 @@ def _render(line: Line) -> render.Json:
         "duration_ms": entry.duration_ms,
         "service_name": entry.service,
         "task": entry.task_id,
+        "reason": entry.reason,
     }

@@ -58,7 +58,8 @@ class DrainTracker:
         self._draining_tasks[task.id] = entry
         seconds = draining.remaining_wait(now, entry, unconfirmed)
         if any(task.id in sync.busy_tasks for _, sync in self._others()):
-            seconds = max(seconds, draining.remaining_request_wait(now, entry))
+            timeout = draining.request_timeout(state, task)
+            seconds = max(seconds, draining.remaining_request_wait(now, entry, timeout))
         if seconds <= 0:
             del self._draining_tasks[task.id]
         return seconds

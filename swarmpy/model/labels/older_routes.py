@@ -5,19 +5,33 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.labels.routes import ANY_HOST, Route, format_routes, parse
 
-NEW_OPTIONS = ("health",)
+NEW_OPTIONS = ("health", "hold-timeout", "compress", "hsts", "rate-limit")
 """The options that 0.4.0 added."""
+HTTPS, CATCH_ALL = "protocol=https", f"the host {ANY_HOST}"
+ESSENTIAL = (HTTPS, CATCH_ALL, "rate-limit")
+"""What a route is broken or unprotected without."""
 _DEFAULTS = {name: Route._field_defaults[name] for name in (key.replace("-", "_") for key in NEW_OPTIONS)}
 
 
 def new_options(text: str) -> list[str]:
     """Return what a valid label has that 0.3.0 cannot read. An option with its default value counts too."""
     keys = {field.partition("=")[0].strip() for field in re.split(r"[,;\n]", text) if "=" in field}
-    return [key for key in NEW_OPTIONS if key in keys]
+    found = [key for key in NEW_OPTIONS if key in keys]
+    found += [HTTPS] if any(route.protocol == "https" for route in parse(text)) else []
+    found += [CATCH_ALL] if any(route.host == ANY_HOST for route in parse(text)) else []
+    return found
 
 
 def older_label(routes: Iterable[Route]) -> str:
-    """Return the label's value for a node with 0.3.0."""
-    return format_routes(route._replace(**_DEFAULTS) for route in routes)
+    """Return the label's value for a node with 0.3.0.
+
+    A route whose tasks speak TLS shows the maintenance page there. Without it, a shorter prefix would get its
+    requests.
+    """
+    known = (route._replace(**_DEFAULTS) for route in routes if route.host != ANY_HOST)
+    return format_routes(
+        route._replace(protocol="http", maintenance=True) if route.protocol == "https" else route
+        for route in known
+    )

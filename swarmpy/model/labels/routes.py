@@ -6,7 +6,7 @@ Every value that reaches the proxy's configuration is matched against a list of 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -22,6 +22,13 @@ MAX_ROUTES = 100
 MAX_LIST = 100
 """Values of an option that can be repeated."""
 DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
+DEFAULT_HOLD_TIMEOUT, MAX_HOLD_TIMEOUT = 30, 300
+ANY_HOST = "*"
+"""The host of a catch-all route."""
+HEALTH_PATH = "/.well-known/swarmpy/health"
+"""Where every node's proxy answers load balancers."""
+_DAY = 24 * 3600
+_PERIODS = {"s": 1, "m": 60, "h": 3600}
 _EXAMPLE = "shop.example.com/api or host=shop.example.com,port=8080"
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = rf"(?:\*\.)?(?:{_DNS_LABEL}\.)*{_DNS_LABEL}"
@@ -36,7 +43,7 @@ class Route(NamedTuple):
     """Sends the requests for `host` whose path begins with the segments of `path` to a service."""
 
     host: str
-    """In lower case. `*.example.com` matches exactly one more label."""
+    """In lower case. `*.example.com` matches exactly one more label, and ANY_HOST whatever has no route."""
     path: str = "/"
     port: int = 0
     """The tasks' port, or 0 for the only one that their image exposes."""
@@ -48,7 +55,7 @@ class Route(NamedTuple):
     redirect: str = ""
     """A host to redirect to, instead of sending requests to the tasks."""
     protocol: str = "http"
-    """What the tasks speak: "http" (HTTP/1.1) or "h2c" (HTTP/2 without TLS, as for gRPC)."""
+    """What the tasks speak: "http" (HTTP/1.1), "https" or "h2c" (HTTP/2 without TLS, as for gRPC)."""
     sticky: bool = False
     maintenance: bool = False
     idle_timeout: int = DEFAULT_IDLE_TIMEOUT
@@ -59,6 +66,13 @@ class Route(NamedTuple):
     """USER:HASH entries."""
     health: str = ""
     """The path, with any query, at which a task is asked whether it is ready. It is sent as it is."""
+    hold_timeout: int = DEFAULT_HOLD_TIMEOUT
+    """Seconds for which a request waits while the route has no task."""
+    compress: bool = False
+    hsts: int = 0
+    """The max-age of Strict-Transport-Security in seconds, or 0 for no such header."""
+    rate_limit: tuple[int, int] | None = None
+    """The requests that one client may send to each node, and in how many seconds."""
 
     @property
     def address(self) -> str:
@@ -90,6 +104,10 @@ class Settings(NamedTuple):
     """Networks (CIDR) whose X-Forwarded headers are believed."""
     proxy_protocol: tuple[str, ...] = ()
     """Networks (CIDR) whose connections begin with a PROXY protocol header."""
+    trusted_hops: int = 1
+    """Which address in a trusted X-Forwarded-For is the client's, counted from the end."""
+    max_header_size: int = 64 * 1024
+    """Bytes of a request's or a response's headers."""
 
     def origin(self, host: str, *, secure: bool) -> str:
         """Return SCHEME://HOST, with the port unless it is the usual one."""
@@ -99,6 +117,11 @@ class Settings(NamedTuple):
     def url(self, route: Route) -> str:
         """Return the URL of a route."""
         return self.origin(route.host, secure=route.tls != OFF) + route.path.rstrip("/")
+
+
+def best_host(name: str, hosts: Container[str]) -> str:
+    """Return the one of the routes' `hosts` that serves a name, or ""."""
+    return next((host for host in (name, f"*.{name.partition('.')[2]}", ANY_HOST) if host in hosts), "")
 
 
 def _quoted(text: str) -> str:
@@ -177,8 +200,8 @@ def _switch(text: str) -> bool:
 
 
 def _protocol(text: str) -> str:
-    if text not in ("http", "h2c"):
-        raise ValueError(f"{_quoted(text)} is not valid: use http, or h2c for gRPC")
+    if text not in ("http", "https", "h2c"):
+        raise ValueError(f"{_quoted(text)} is not valid: use http, https, or h2c for gRPC")
     return text
 
 
@@ -192,6 +215,34 @@ def _idle_timeout(text: str) -> int:
     return seconds
 
 
+def _hold_timeout(text: str) -> int:
+    try:
+        seconds, rest = divmod(parse_duration(text), NANOSECONDS["s"])
+    except ValueError:
+        seconds, rest = -1, 0
+    if rest or not 0 <= seconds <= MAX_HOLD_TIMEOUT:
+        raise ValueError(f"{_quoted(text)} is not valid: use whole seconds from 1s to 5m, or 0 not to wait")
+    return seconds
+
+
+def _hsts(text: str) -> int:
+    if text in ("true", "false"):
+        return 365 * _DAY if text == "true" else 0
+    match = re.fullmatch(r"([1-9][0-9]{0,8})([smhd])", text)
+    seconds = int(match[1]) * _PERIODS.get(match[2], _DAY) if match else 0
+    if not 0 < seconds <= 730 * _DAY:
+        raise ValueError(
+            f"{_quoted(text)} is not valid: use true for a year, or a time such as 30d, up to 730d"
+        )
+    return seconds
+
+
+def _rate_limit(text: str) -> tuple[int, int]:
+    if (match := re.fullmatch(r"([1-9][0-9]{0,5})/([smh])", text)) is None:
+        raise ValueError(f"{_quoted(text)} is not valid: use 1 to 999999 requests per s, m or h, as in 600/m")
+    return int(match[1]), _PERIODS[match[2]]
+
+
 def _user(text: str) -> str:
     if not re.fullmatch(rf"[A-Za-z0-9._@-]{{1,64}}:(?:{_PASSWORD_HASH})", text):
         raise ValueError(
@@ -202,7 +253,7 @@ def _user(text: str) -> str:
 
 
 _OPTIONS: dict[str, Callable[[str], Any]] = {
-    "host": parse_host,
+    "host": lambda text: text if text == ANY_HOST else parse_host(text),
     "path": _path,
     "port": parse_port,
     "tls": _tls,
@@ -216,6 +267,10 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "allow": _network,
     "basic-auth": _user,
     "health": _health,
+    "hold-timeout": _hold_timeout,
+    "compress": _switch,
+    "hsts": _hsts,
+    "rate-limit": _rate_limit,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth")
@@ -252,10 +307,13 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
         values[name] = value
     if "host" not in values:
         raise ValueError(f"the host is missing: write a route such as {_EXAMPLE}")
-    values["tls"], _, values["secret"] = values.get("tls", AUTO).partition(":")
+    is_catch_all = values["host"] == ANY_HOST
+    values["tls"], _, values["secret"] = values.get("tls", OFF if is_catch_all else AUTO).partition(":")
     route = Route(**values)
     if route.redirect == route.host or route.redirect.startswith("*"):
         raise ValueError(f"cannot redirect {route.host} to {route.redirect}: name one other host")
+    if is_catch_all and route.tls in (AUTO, INTERNAL):
+        raise ValueError("no certificate can be issued for the host *: use tls=off or tls=secret:NAME")
     return route
 
 
@@ -296,9 +354,18 @@ def options_of(route: Route) -> list[tuple[str, str]]:
         if key in REPEATABLE:
             options += ((key, item) for item in value)
         elif value != Route._field_defaults[name]:
-            text = str(value).lower() if isinstance(value, bool) else str(value)
-            options.append((key, f"{text}s" if key == "idle-timeout" else text))
+            options.append((key, _format_value(key, value)))
     return options
+
+
+def _format_value(key: str, value: Any) -> str:
+    if key == "rate-limit":
+        return f"{value[0]}/{next(unit for unit, seconds in _PERIODS.items() if seconds == value[1])}"
+    if key == "hsts" and value % _DAY == 0:
+        return f"{value // _DAY}d"
+    if key in ("idle-timeout", "hold-timeout", "hsts"):
+        return f"{value}s"
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def format_routes(routes: Iterable[Route]) -> str:
@@ -306,11 +373,26 @@ def format_routes(routes: Iterable[Route]) -> str:
     return "; ".join(",".join([one.address, *map("=".join, options_of(one))]) for one in routes)
 
 
+def _hops(text: str) -> int:
+    if not re.fullmatch(r"[1-9]", text):
+        raise ValueError(f"{_quoted(text)} is not valid: use the number of proxies before the nodes, 1 to 9")
+    return int(text)
+
+
+def _header_size(text: str) -> int:
+    match = re.fullmatch(r"([0-9]{1,3})k(?:i?b)?", text.lower(), re.ASCII)
+    if match is None or not 16 <= int(match[1]) <= 256:
+        raise ValueError(f"{_quoted(text)} is not valid: use a size from 16k to 256k")
+    return int(match[1]) * 1024
+
+
 SETTINGS: dict[str, Callable[[str], Any]] = {
     "route-http-port": parse_port,
     "route-https-port": parse_port,
     "route-trusted-proxies": parse_networks,
     "route-proxy-protocol": parse_networks,
+    "route-trusted-hops": _hops,
+    "route-max-header-size": _header_size,
 }
 """Parsers of the cluster's labels `io.swarmpy.NAME`, in the order of the fields of `Settings`."""
 

@@ -80,6 +80,10 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     https_port: int
     trusted_proxies: tuple[str, ...] = ()
     proxy_protocol: tuple[str, ...] = ()
+    trusted_hops: int = 1
+    max_header_size: int = 64 * 1024
+    draining: tuple[str, ...] = ()
+    """The IDs of the nodes that are drained or shutting down."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -206,8 +210,14 @@ def digest(table: NetworkTable) -> str:
 def before_full_routes(table: NetworkTable) -> NetworkTable:
     """Return what a node with 0.3.0 keeps of `table`."""
     replace = msgspec.structs.replace
+    routing = table.routing and RouteSettings(
+        http_port=table.routing.http_port,
+        https_port=table.routing.https_port,
+        trusted_proxies=table.routing.trusted_proxies,
+        proxy_protocol=table.routing.proxy_protocol,
+    )
     services = tuple(replace(one, full_routes="") for one in table.services)
-    return replace(table, services=services, isolated=False)
+    return replace(table, services=services, routing=routing, isolated=False)
 
 
 def before_routes(table: NetworkTable) -> NetworkTable:

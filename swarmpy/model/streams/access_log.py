@@ -11,6 +11,9 @@ from dataclasses import dataclass
 import msgspec
 
 READ = "routes.log"
+NO_ROUTE = "no route matches the host and path"
+NO_TASK = "no task accepted the connection"
+HELD_TOO_LONG = "no task became ready within the route's hold-timeout"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +35,8 @@ class AccessEntry:
     """Its name; "" if no route matched."""
     task_id: str = ""
     """Empty if the proxy answered."""
+    reason: str = ""
+    """Why the proxy refused the request, or why it failed."""
 
 
 class Selector(msgspec.Struct, frozen=True):
@@ -43,7 +48,7 @@ class Selector(msgspec.Struct, frozen=True):
 
     def matches(self, entry: AccessEntry) -> bool:
         """Return whether the entry is selected."""
-        hosts = ("", entry.host, f"*.{entry.host.partition('.')[2]}")
+        hosts = ("", "*", entry.host, f"*.{entry.host.partition('.')[2]}")
         under_path = self.path == "/" or f"{entry.path}/".startswith(f"{self.path}/")
         return entry.service == self.service and self.host in hosts and under_path
 

@@ -93,11 +93,19 @@ def check_additions(
         )
     if old is not None and stack_of(old) != stack:
         raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can move a service to another stack")
+    _check_catch_all(old, spec)
     needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
     present = fields.needs(owner, old.view) if old and needed else []
     if added := [need for need in needed if not any(_includes(one, need) for one in present)]:
         raise refusal(stack, added)
     return needed
+
+
+def _check_catch_all(old: Service | None, spec: ServiceSpec) -> None:
+    """No grant covers a catch-all route, because it gets the requests for other stacks' removed hosts."""
+    present = {route.address for route in old.view.routes} if old else set()
+    if any(route.host == "*" and route.address not in present for route in spec.routes):
+        raise PermissionDenied("only an admin can add a route for the host *: name the hosts instead")
 
 
 def check_service(state: ClusterState, user: User, old: Service | None, spec: ServiceSpec) -> None:

@@ -12,7 +12,9 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Task
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan.network.tables import serving_tasks
+from swarmpy.state.snapshot import ClusterState
 
 ACK_TIMEOUT = 10.0
 """Seconds to wait for acknowledgements. Slow nodes have been measured at up to 3 s."""
@@ -24,6 +26,8 @@ DEFAULT_DRAIN_DELAY = 1.0
 """Default seconds between the last acknowledgement and the stop signal."""
 REQUEST_TIMEOUT = 30.0
 """Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
+GAP_REQUEST_TIMEOUT = 15.0
+"""The same while the service has no other task. New requests are being held, by default for twice as long."""
 CLOCK_TOLERANCE = 0.001
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 MAX_DRAIN_DELAY = 3600.0
@@ -87,7 +91,20 @@ def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str])
     return draining.delay
 
 
-def remaining_request_wait(now: float, draining: DrainingTask) -> float:
+def is_stopped(service: Service) -> bool:
+    """Return whether the service is scaled to 0, so that no request should wait for its next task."""
+    return not service.view.is_global and not service.view.replicas
+
+
+def request_timeout(state: ClusterState, task: Task) -> float:
+    """Return for how long the requests to a draining task are awaited."""
+    service = state.services.get(task.service_id)
+    is_wanted = service is not None and not is_stopped(service)
+    in_gap = is_wanted and not serving_tasks(state, list(state.tasks_of(task.service_id)))
+    return GAP_REQUEST_TIMEOUT if in_gap else REQUEST_TIMEOUT
+
+
+def remaining_request_wait(now: float, draining: DrainingTask, timeout: float) -> float:
     """Return the seconds for which a task that still has requests from a proxy may keep running."""
-    remaining = (now if draining.acked_at is None else draining.acked_at) + REQUEST_TIMEOUT - now
+    remaining = (now if draining.acked_at is None else draining.acked_at) + timeout - now
     return remaining if remaining > CLOCK_TOLERANCE else 0.0

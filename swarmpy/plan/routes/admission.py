@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.older_routes import new_options
+from swarmpy.model.labels.older_routes import ESSENTIAL, new_options
 from swarmpy.model.labels.routes import LABEL, Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
@@ -39,6 +39,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         raise FailedPrecondition(
             "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
         )
+    _check_older_proxies(state, spec)
     _check_claims(spec, others)
     _check_default_port(state, spec)
     if not ports.has_routes(state):
@@ -54,6 +55,10 @@ def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
     current = cluster_settings(state)
     if settings != current:
         features.require(state, [features.ROUTES])  # any version can store a label, so no use is recorded
+    for name in ("trusted_hops", "max_header_size"):
+        if getattr(settings, name) not in (getattr(current, name), getattr(Settings(), name)):
+            _require_newer_proxies(state, f"--route-{name.replace('_', '-')} needs")
+            features.require(state, [features.ROUTE_OPTIONS])
     if ports.has_routes(state):
         _check_free(state, _numbers(settings) - _numbers(current), state.services)
 
@@ -80,6 +85,21 @@ def _check_free(state: ClusterState, numbers: set[int], services: Iterable[Servi
             raise InvalidArgument(f"routes cannot use port {number}, which is for {purpose}: {_CHANGE_PORTS}")
     for conflict in host_conflicts.route_conflicts(host_conflicts.hosts_of(state), numbers):
         raise FailedPrecondition(f"{conflict.what}; {conflict.help}")
+
+
+def _check_older_proxies(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse to add what some nodes would have to leave out, if a route is wrong without it."""
+    old = state.service_named(spec.name)
+    present = new_options(old.view.labels[LABEL]) if old and old.view.routes else []
+    added = [name for name in new_options(spec.labels[LABEL]) if name in ESSENTIAL and name not in present]
+    if added:
+        _require_newer_proxies(state, f"routes with {added[0]} need")
+
+
+def _require_newer_proxies(state: ClusterState, subject: str) -> None:
+    if older := _older_proxies(state):
+        version = features.VERSIONS[features.ROUTE_OPTIONS.level]
+        raise FailedPrecondition(f"{subject} swarmpy {version} or later on every node: upgrade {older}")
 
 
 def _check_claims(spec: ServiceSpec, others: Iterable[Service]) -> None:
@@ -115,7 +135,7 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     """Warn about what keeps a service's routes from answering every request."""
     yield from _address_warning(state, old, new)
     if (names := new_options(new.view.labels[LABEL])) and (older := _older_proxies(state)):
-        yield f"these nodes ignore {' and '.join(names)} in routes until they are upgraded: {older}"
+        yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"
     if old is None or not old.view.routes:
         level = features.ROUTES.level
         outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
@@ -128,8 +148,12 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     if old.spec_version != new.spec_version and at_once and not overlaps:
         is_exclusive = spec.may_be_exclusive(new.shared_names)
         condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
+        hold = min((one.hold_timeout for one in spec.routes if not one.redirect), default=0)
+        outcome = (
+            f"requests wait meanwhile, and get 503 after {hold} s" if hold else "requests get 503 meanwhile"
+        )
         yield (
-            "this update stops all tasks before their replacements run, so the routes answer 503 meanwhile: "
+            f"this update stops all tasks before their replacements run, so {outcome}: "
             f"{condition}use --update-order start-first, or more replicas"
         )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from swarmpy.model.labels.routes import best_host
 from swarmpy.plan.routes.catalog import ServiceRoute, cluster_routes
 from swarmpy.state.snapshot import ClusterState
 
@@ -15,8 +16,7 @@ def route_for(state: ClusterState, reference: str) -> ServiceRoute | None:
     found = _URL.match(reference)
     assert found is not None, "the pattern matches any text"
     host, path, routes = found[1].lower().removesuffix("."), f"{found[2]}/", cluster_routes(state)
-    of_host = [one for one in routes if one.route.host == host] or [
-        one for one in routes if one.route.host == f"*.{host.partition('.')[2]}"
-    ]
+    best = best_host(host, {one.route.host for one in routes})
+    of_host = [one for one in routes if one.route.host == best]
     matching = (one for one in of_host if path.startswith(f"{one.route.path.rstrip('/')}/"))
     return max(matching, key=lambda one: len(one.route.path), default=None)

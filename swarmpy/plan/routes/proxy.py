@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 
 from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.model.routes import Backend, CanaryServers, Certificates, ProxyConfig, Server
 
 
-def proxy_config(table: NetworkTable, certificates: Certificates | None) -> ProxyConfig:
-    """Return the configuration for a table that has `routing`.
+def proxy_config(
+    table: NetworkTable,
+    certificates: Certificates | None,
+    node_id: str = "",
+    lost_peers: Set[str] = frozenset(),
+) -> ProxyConfig:
+    """Return a node's configuration for a table that has `routing`. `lost_peers` are underlay addresses.
 
     Requests go to the tasks' own addresses: a pooled connection to a VIP would stay on a draining task.
     """
@@ -36,7 +41,8 @@ def proxy_config(table: NetworkTable, certificates: Certificates | None) -> Prox
         for route in routes_of({LABEL: text})
     )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
-    return ProxyConfig(settings, tuple(backends), certificates)
+    lost = frozenset(one.id for one in table.endpoints if one.vtep in lost_peers)
+    return ProxyConfig(settings, tuple(backends), certificates, node_id in table.routing.draining, lost)
 
 
 def backend_name(service: str, route: Route) -> str:

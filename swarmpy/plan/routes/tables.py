@@ -6,9 +6,12 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.lifecycle import Availability
 from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.network.draining import is_stopped
+from swarmpy.plan.nodes.status import availability, is_shutting_down
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.routes.catalog import cluster_routes, cluster_settings
 from swarmpy.state.snapshot import ClusterState
@@ -18,7 +21,9 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     """Return the ingress network's table with the routes, their settings and their tasks' ports."""
     routes: dict[str, list[Route]] = {}
     for service, route in cluster_routes(state):
-        routes.setdefault(service.id, []).append(route)
+        routes.setdefault(service.id, []).append(
+            route._replace(hold_timeout=0) if is_stopped(service) else route
+        )
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
@@ -30,11 +35,14 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         else one
         for one in table.endpoints
     )
+    draining = (
+        one.id for one in state.nodes if availability(one) == Availability.DRAIN or is_shutting_down(one)
+    )
     return replace(
         table,
         endpoints=tuple(endpoints),
         services=tuple(entries[key] for key in sorted(entries)),
-        routing=RouteSettings(**cluster_settings(state)._asdict()),
+        routing=RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining))),
     )
 
 

@@ -1,4 +1,4 @@
-"""A fake of the routes' proxy. It matches hosts and paths and tracks requests, but applies no options."""
+"""A fake of the routes' proxy. It matches, holds and tracks requests, but applies no other options."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
 
+from swarmpy.model.labels.routes import best_host
 from swarmpy.model.routes import Backend, Certificates, ProxyConfig
-from swarmpy.model.streams.access_log import AccessEntry
+from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
 from swarmpy.model.streams.traffic import (
     BUCKETS,
     LATENCY_BOUNDS_MS,
@@ -19,6 +20,8 @@ from swarmpy.model.streams.traffic import (
     Versions,
 )
 from swarmpy.ports.routes import ProxyError
+
+POLL_INTERVAL = 0.1
 
 
 class SimProxy:
@@ -35,6 +38,7 @@ class SimProxy:
         self.hanging: set[str] = set()
         """The IDs of the tasks that never answer."""
         self._in_progress: list[AccessEntry] = []
+        self._streams: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
         self._totals: dict[str, Versions] = {}
         self._task_totals: dict[str, Outcomes] = {}
@@ -61,7 +65,8 @@ class SimProxy:
 
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
-        return frozenset(entry.task_id for entry in self._in_progress if entry.task_id) - self._servers()
+        entries = self._in_progress + self._streams
+        return frozenset(entry.task_id for entry in entries if entry.task_id) - self._servers()
 
     def _servers(self) -> set[str]:
         pools = (pool for backend in self._backends() for pool in backend.pools.values())
@@ -104,12 +109,34 @@ class SimProxy:
         return self.config.backends if self.config else ()
 
     def _match(self, host: str, path: str) -> Backend | None:
-        exact = [one for one in self._backends() if one.route.host == host]
-        wildcard = [one for one in self._backends() if one.route.host == f"*.{host.partition('.')[2]}"]
-        matching = (
-            one for one in exact or wildcard if f"{path}/".startswith(one.route.path.rstrip("/") + "/")
-        )
+        best = best_host(host, {one.route.host for one in self._backends()})
+        of_host = (one for one in self._backends() if one.route.host == best)
+        matching = (one for one in of_host if f"{path}/".startswith(one.route.path.rstrip("/") + "/"))
         return max(matching, key=lambda one: len(one.route.path), default=None)
+
+    async def _hold(self, host: str, path: str, *, preview: bool) -> tuple[Backend | None, str, bool]:
+        """Return the request's backend and the result of `_pick`, once there is a task or no more time."""
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        while backend := self._match(host, path):
+            task_id, is_canary = self._pick(backend, preview=preview)
+            if task_id or clock() >= began + backend.route.hold_timeout:
+                return backend, task_id, is_canary
+            await asyncio.sleep(POLL_INTERVAL)
+        return None, "", False
+
+    async def stream(self, host: str) -> None:
+        """Keep a WebSocket open until the proxy closes it."""
+        _, task_id, _ = await self._hold(host, "/", preview=False)
+        entry = AccessEntry(0, "192.0.2.1", "GET", host, "/", 101, 0, 0, task_id=task_id)
+        self._streams.append(entry)
+        try:
+            while task_id and self.config and task_id not in self.config.lost:
+                if (backend := self._match(host, "/")) and not any(backend.pools.values()):
+                    return
+                await asyncio.sleep(POLL_INTERVAL)
+        finally:
+            self._streams.remove(entry)
 
     def _pick(self, backend: Backend, *, preview: bool) -> tuple[str, bool]:
         """Return the task for a request, or "", and whether it is a canary."""
@@ -129,13 +156,11 @@ class SimProxy:
         """Serve a client's request that takes `seconds`. Raises ConnectionRefusedError without a process."""
         if self.config is None:
             raise ConnectionRefusedError
-        backend = self._match(host, path)
-        task_id, is_canary = self._pick(backend, preview=preview) if backend else ("", False)
-        status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
         began = int(asyncio.get_running_loop().time() * 1e9)
-        entry = AccessEntry(
-            began, "192.0.2.1", "GET", host, path, status, 0, 0, backend.service if backend else "", task_id
-        )
+        backend, task_id, is_canary = await self._hold(host, path, preview=preview)
+        status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
+        service, reason = backend.service if backend else "", "" if task_id else _why_unserved(backend)
+        entry = AccessEntry(began, "192.0.2.1", "GET", host, path, status, 0, 0, service, task_id, reason)
         self._in_progress.append(entry)
         try:
             await (asyncio.Event().wait() if task_id in self.hanging else asyncio.sleep(seconds))
@@ -151,6 +176,12 @@ class SimProxy:
             added = Versions(canary=counts) if is_canary else Versions(stable=counts)
             self._totals[backend.service] = self._totals.get(backend.service, Versions()) + added
         return entry
+
+
+def _why_unserved(backend: Backend | None) -> str:
+    if backend is None:
+        return NO_ROUTE
+    return HELD_TOO_LONG if backend.route.hold_timeout else NO_TASK
 
 
 def _counted(entry: AccessEntry, seconds: float) -> Counts:

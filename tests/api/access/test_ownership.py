@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import InvalidArgument, PermissionDenied
+from swarmpy.model.grants import KINDS
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import compact_json
 from swarmpy.plan.releases import execution, steps
@@ -231,6 +232,12 @@ async def test_a_wildcard_does_not_cover_the_host_of_another_stack(team: Team) -
     for address in ("billing.example.com/in", "a.b.example.com", "example.org", "example.org/shopping"):
         refused(await create(team.ci, "shop_web", label(ROUTES, f"{address},tls=off")), f"host={address}")
     accepted(await create(team.ci, "shop_web", label(ROUTES, "shop.example.com; example.org/shop/api")))
+
+
+async def test_only_an_admin_adds_a_catch_all_route(team: Team) -> None:
+    refused(await create(team.ci, "shop_web", label(ROUTES, "*")), "only an admin")
+    with pytest.raises(ValueError, match="name one host"):
+        KINDS["host"].normalize("*/api")
 
 
 # ---- images

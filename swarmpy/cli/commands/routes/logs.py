@@ -19,7 +19,7 @@ Entry = dict[str, Any]
 _FIELDS = {
     "Time": "time", "Node": "node_name", "Client": "client", "Method": "method", "Host": "host",
     "Path": "path", "Status": "status", "Bytes": "bytes", "DurationMs": "duration_ms",
-    "Service": "service_name", "Task": "task",
+    "Service": "service_name", "Task": "task", "Reason": "reason",
 }  # fmt: skip
 
 
@@ -35,7 +35,7 @@ def logs(parsed: ParsedArgs) -> int:
             warn(f"Warning: the log is incomplete: {entry['error']}")
             status = 1
         else:
-            show({name: entry[key] for name, key in _FIELDS.items()})
+            show({name: entry.get(key, "") for name, key in _FIELDS.items()})
             sys.stdout.flush()
     if follow:
         raise CommandError("the log ended because the daemon stopped: run the command again with --since")
@@ -56,9 +56,10 @@ def _printer(format_: str) -> Callable[[Entry], None]:
 
 def _format(entry: Entry) -> str:
     task = f".{short_id(entry['Task'])}" if entry["Task"] else ""
+    reason = f" ({entry['Reason']})" if entry["Reason"] else ""
     whole, _, fraction = entry["Time"].removesuffix("Z").partition(".")
     return (
         f"{whole}.{fraction[:3]:0<3}Z {entry['Node']} {entry['Client']} {entry['Method']} "
         f"{entry['Host']}{entry['Path']} {entry['Status'] or '-'} {entry['Bytes']}B {entry['DurationMs']}ms "
-        f"{entry['Service'] or '-'}{task}"
+        f"{entry['Service'] or '-'}{task}{reason}"
     )

@@ -55,7 +55,9 @@ def _setting(name: str, metavar: str, help_text: str) -> Flag:
 SETTING_FLAGS = (
     _setting("route-http-port", "port", "Port on which every node serves routes over HTTP, by default 80"),
     _setting("route-https-port", "port", "Port on which every node serves routes over HTTPS, by default 443"),
+    _setting("route-max-header-size", "size", "Limit on the headers that pass a route, by default 64k"),
     _setting("route-proxy-protocol", "networks", "Load balancers that send the PROXY protocol to routes"),
+    _setting("route-trusted-hops", "count", "Proxies in a row that add to X-Forwarded-For, by default 1"),
     _setting("route-trusted-proxies", "networks", "Proxies whose X-Forwarded-For and -Proto routes believe"),
 )
 

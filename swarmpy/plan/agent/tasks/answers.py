@@ -140,7 +140,7 @@ def _ingress_address(assigned: AssignedTask) -> str:
 
 
 def _probe(route: Route, address: str, exposed: Sequence[int]) -> Probe:
-    host = route.host.replace("*", "probe")
+    host = "localhost" if route.host == "*" else route.host.replace("*", "probe")
     return Probe(
         route=route.address,
         address=address,

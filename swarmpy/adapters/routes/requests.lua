@@ -1,0 +1,82 @@
+-- What HAProxy's configuration cannot express. Neither action runs for a request that a task takes and answers.
+
+local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
+local MAX_HELD, MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD")), tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
+local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
+
+local function now_ms()
+  local now = core.now()
+  return now.sec * 1000 + now.usec // 1000
+end
+
+-- Answers the request. `reason` goes to the access log.
+local function fail(txn, status, reason, title, text)
+  local reply = txn:reply({ status = status, body = PAGE:format(title, title, text) })
+  reply:add_header("content-type", "text/html")
+  reply:add_header("cache-control", "no-store")
+  txn:set_var("txn.reason", reason)
+  txn:done(reply)
+end
+
+local function unavailable(txn, reason)
+  fail(txn, 503, reason, "Service unavailable", "Please try again in a moment.")
+end
+
+-- HAProxy drops an action without notice when its client leaves, so a counter could not be decremented.
+-- Instead each held request is counted anew in every second, by backend and under ALL.
+local ALL = ""
+local second, this_second, last_second = 0, {}, {}
+
+local function advance()
+  local now = core.now().sec
+  if now ~= second then
+    second, last_second, this_second = now, now == second + 1 and this_second or {}, {}
+  end
+end
+
+local function held(key)
+  return math.max(this_second[key] or 0, last_second[key] or 0)
+end
+
+local function count(key)
+  this_second[key] = (this_second[key] or 0) + 1
+end
+
+-- Waits until the backend has a task, for at most `seconds` since the request began. It also returns in a
+-- worker that a reload has replaced, whose backup server then passes the request to the new one.
+core.register_action("hold", { "http-req" }, function(txn, seconds)
+  local backend, deadline = txn.f:be_name(), txn:get_var("txn.start") + tonumber(seconds) * 1000
+  advance()
+  if held(ALL) >= MAX_HELD or held(backend) >= MAX_HELD_PER_ROUTE then
+    return unavailable(txn, "hold-limit")
+  end
+  txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
+  local counted_in
+  while txn.f:be_conn_free() >= 0 and txn.f:stopping() == 0 do
+    if now_ms() >= deadline then
+      return unavailable(txn, "hold-timeout")
+    end
+    advance()
+    if counted_in ~= second then
+      counted_in = second
+      count(ALL)
+      count(backend)
+    end
+    core.msleep(POLL_MS)
+  end
+  txn:unset_var("txn.reason")
+end, 1)
+
+-- Answers a request whose task's connection has ended without a response. HAProxy itself would close the
+-- client's connection or refuse its stream, and the client would then send the request again.
+core.register_action("unanswered", { "tcp-res" }, function(txn, idle_seconds)
+  if not txn.req:may_recv() and not txn.req:is_full() then
+    return -- it was the client that left
+  end
+  if now_ms() + CLOCK_TOLERANCE_MS >= txn:get_var("txn.start") + tonumber(idle_seconds) * 1000 then
+    pcall(fail, txn, 504, "idle-timeout", "Gateway timeout", "The application did not answer in time.")
+  else
+    pcall(fail, txn, 502, "unanswered", "Bad gateway", "The application ended the connection without an answer.")
+  end
+  return act.INVALID -- counts the failure for the task; without pcall, `fail` would not return
+end, 1)

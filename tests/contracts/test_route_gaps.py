@@ -1,0 +1,272 @@
+"""Contract tests for ports.routes.Proxy while a route has no task, and when a task dies or is lost."""
+
+import asyncio
+
+import aiohttp
+import pytest
+
+from swarmpy.adapters.routes import runtime
+from swarmpy.model.routes import Certificates
+from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
+from tests.contracts.proxy_site import DEAD, self_signed
+from tests.contracts.test_routes import AT_ONCE, A, both, root, site
+
+__all__ = ["site"]
+
+TIMEOUT = 8
+OTHER = {"b.test": "t3"}
+"""Adding this route takes a reload."""
+versions = pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+
+
+def certificates():
+    return Certificates({"a.test": self_signed("a.test")})
+
+
+async def logged(site):
+    entries = [entry async for entry in site.proxy.access_log(follow=False)]
+    return [(entry.path, entry.status, entry.task_id, entry.reason) for entry in entries]
+
+
+async def until_logged(site, count):
+    async with asyncio.timeout(TIMEOUT):
+        while len(entries := await logged(site)) < count:
+            await asyncio.sleep(0.02)
+    return entries
+
+
+async def until_open(site, count):
+    """Wait until the current worker has so many requests to routes."""
+    async with asyncio.timeout(TIMEOUT):
+        while True:
+            lines = await runtime.ask_worker(site.process.socket, (await site.workers())[0], ["show sess"])
+            if sum(" be=web:" in line for line in lines) >= count:
+                return
+            await asyncio.sleep(0.02)
+
+
+async def until_ended(site, task, routes, **options):
+    """Reconcile as the agent does, until the task has ended."""
+    async with asyncio.timeout(TIMEOUT):
+        while not task.done():
+            await site.apply(routes, **options)
+            await asyncio.wait([task], timeout=0.1)
+    return task.result()
+
+
+# ---------------------------------------------------------------- holding
+
+
+@both
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["servers", "reload"])
+async def test_a_request_waits_for_the_next_task(site, others):
+    await site.apply({A: "t1"})
+    await site.apply({A: ""})
+    held = asyncio.create_task(site.get("a.test", "/held"))
+    await asyncio.sleep(0.3)
+    await site.apply({A: "", **others})
+    assert (held.done(), await site.proxy.busy_tasks()) == (False, set())
+    await site.apply({A: "t2", **others})
+    assert (await held).task == "t2"
+    assert await logged(site) == [("/held", 200, "t2", "")]
+    assert (await site.proxy.counters())["web"].stable.requests == 1
+
+
+@both
+async def test_a_request_waits_only_for_the_routes_timeout(site):
+    await site.apply({f"{A},hold-timeout=1s": "", "b.test,tls=off,hold-timeout=0": ""})
+    held = asyncio.create_task(site.get("a.test", "/held"))
+    assert [(await request).status for request in (site.get("b.test"), held)] == [503, 503]
+    assert set(await logged(site)) == {("/", 503, "", NO_TASK), ("/held", 503, "", HELD_TOO_LONG)}
+
+
+@both
+async def test_held_requests_fail_when_no_task_is_expected_any_more(site):
+    await site.apply({f"{A},hold-timeout=5m": ""})
+    held = asyncio.create_task(site.get("a.test"))
+    await asyncio.sleep(0.3)
+    await site.apply({AT_ONCE: ""})
+    assert (await held).status == 503
+
+
+@root
+@versions
+@pytest.mark.parametrize("gap", ["", DEAD], ids=["no task", "refused"])
+async def test_an_upload_waits_through_reloads_and_arrives_once_with_the_routes_options(
+    site, tmp_path, gap, version
+):
+    (upload := tmp_path / "upload").write_bytes(b"x" * 3_000_000)
+    route = "a.test/app,strip-path=true"
+    await site.apply({route: gap}, certificates())
+    held = asyncio.create_task(
+        site.curl("https://a.test/app/app/x", version, "-H", "Expect:", "-T", str(upload))
+    )
+    for others in (OTHER, {}):
+        await until_open(site, 1)
+        await site.apply({route: gap, **others})
+    await site.apply({route: "t2"})
+    seen = (await held).seen
+    assert [seen[key] for key in ("task", "size", "path")] == ["t2", 3_000_000, "/app/x"]
+    assert [seen[f"x-forwarded-{key}"] for key in ("for", "proto", "prefix")] == [
+        "127.0.0.1",
+        "https",
+        "/app",
+    ]
+    assert await logged(site) == [("/app/app/x", 200, "t2", "")]
+
+
+@root
+@pytest.mark.parametrize("added", [False, True], ids=["file", "runtime"])
+async def test_requests_wait_while_their_only_task_refuses_them(site, added):
+    listener = await site.listen(9)
+    await site.apply({A: "t1" if added else DEAD})
+    await site.apply({A: DEAD})
+    await asyncio.sleep(0.3)  # so it is a request that is refused first, not the health check
+    await listener.stop()
+    held = [asyncio.create_task(site.curl("http://a.test", "-d", "x")) for _ in range(3)]
+    await until_open(site, 3)
+    await asyncio.sleep(1.2)  # HAProxy pauses for a second before it retries
+    await site.listen(9)
+    assert [(await one).seen["size"] for one in held] == [1, 1, 1]
+
+
+@root
+async def test_what_the_proxy_answers_itself_does_not_wait(site):
+    routes = "a.test;b.test,tls=off,maintenance=true;c.test,tls=off,allow=192.0.2.1;d.test,redirect=a.test"
+    await site.apply({routes.replace(";", ",hold-timeout=5m;"): ""})
+    assert [(await site.get(f"{name}.test")).status for name in "abcd"] == [308, 503, 403, 308]
+
+
+@root
+async def test_a_request_whose_client_has_left_is_not_passed_on(site):
+    await site.apply({A: ""})
+    assert (await site.curl("http://a.test/die", "-d", "x", "-m", "0.3")).status == 0
+    await until_logged(site, 1)
+    await site.apply({A: "t1"})
+    assert ((await site.get("a.test")).task, site.fatal) == ("t1", [])
+    assert (await logged(site))[0][3] == "the client left"
+
+
+@root
+@pytest.mark.slow
+async def test_one_route_cannot_take_all_places_for_held_requests(site, monkeypatch):
+    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_HELD_PER_ROUTE", 10)
+    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_HELD", 15)
+    await site.apply({f"{A};b.test,tls=off": ""})
+    async with site.client() as client:
+
+        async def status(host):
+            async with client.post("/", headers={"Host": host}) as reply:
+                return reply.status
+
+        held = []
+        for host, places in (("a.test", 10), ("b.test", 5)):
+            held += [asyncio.create_task(status(host)) for _ in range(places)]
+            await until_open(site, len(held))
+            assert await status(host) == 503
+        await site.apply({f"{A};b.test,tls=off": "t1"})
+        assert await asyncio.gather(*held) == [200] * 15
+
+
+@root
+async def test_without_lua_routes_are_served_but_nothing_is_held(site, monkeypatch):
+    monkeypatch.setattr("swarmpy.adapters.routes.syntax._HAS_LUA", "feature(MISSING)")
+    await site.apply({A: "t1", "b.test,tls=off": ""})
+    assert [(await site.get(host)).status for host in ("a.test", "b.test")] == [200, 503]
+
+
+# ---------------------------------------------------------------- streams
+
+
+@both
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["servers", "reload"])
+async def test_a_websocket_is_closed_only_when_its_route_has_no_task_left(site, others):
+    await site.apply({A: "t1"})
+    websocket = await site.websocket()
+    await site.apply({A: "t2", **others})
+    await asyncio.sleep(0.2)
+    assert (websocket.done(), await site.proxy.busy_tasks()) == (False, {"t1"})
+    await until_ended(site, websocket, {A: "", **others})
+    assert not await site.proxy.busy_tasks()
+
+
+@root
+@pytest.mark.slow
+async def test_streams_end_in_a_gap_but_a_request_in_progress_finishes(site):
+    await site.apply({A: "t1"})
+    slow = asyncio.create_task(site.curl("http://a.test/slow", "-d", "x"))
+    await site.entered.wait()
+    async with site.client() as client:
+        responses = [await client.get(path) for path in ("/events", "/events?type=text/plain")]
+        events, unbounded = (asyncio.create_task(response.read()) for response in responses)
+        for stream in (events, unbounded):
+            assert not unbounded.done()
+            with pytest.raises(aiohttp.ClientPayloadError):
+                await until_ended(site, stream, {A: ""})
+    assert await site.proxy.busy_tasks() == {"t1"}
+    site.release.set()
+    assert ((await slow).task, await site.proxy.busy_tasks()) == ("t1", set())
+
+
+# ---------------------------------------------------------------- tasks that die
+
+
+@root
+@versions
+@pytest.mark.parametrize("ending", ["", "?reset"])
+async def test_a_request_that_a_task_has_taken_gets_502_and_only_a_get_is_repeated(site, version, ending):
+    await site.apply({"a.test": "t1 t2 t3"}, certificates())
+    options = (version, "-sik", "--noproxy", "*", "--connect-to", "::127.0.0.1:")
+    for method, times in {"POST": 1, "PUT": 1, "PATCH": 1, "DELETE": 1, "GET": 2}.items():
+        for earlier in (0, 6):  # without, and with connections that have been used
+            first = [word for _ in range(earlier) for word in ("-o", "/dev/null", "https://a.test/")]
+            first += ["--next", *options] * bool(earlier)
+            body = () if method in ("GET", "DELETE") else ("-d", "x")
+            site.fatal.clear()
+            reply = await site.curl(f"https://a.test/die{ending}", version, *first, "-X", method, *body)
+            assert (reply.status, site.fatal) == (502, [method] * times)
+            path, status, task, reason = (await logged(site))[-1]
+            assert (path, status, task[0], "without an answer" in reason) == ("/die", 502, "t", True)
+
+
+@root
+@pytest.mark.parametrize("ending", ["", "?reset"])
+async def test_a_request_without_an_answer_counts_against_its_task(site, ending):
+    await site.apply({A: "t1"})
+    await site.curl(f"http://a.test/die{ending}", "-d", "x")
+    await site.get("a.test", f"/die{ending}")
+    assert (await site.proxy.task_counters())["t1"].total.unanswered >= 2
+
+
+@root
+@versions
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["servers", "reload"])
+async def test_requests_to_a_lost_task_end_and_a_get_goes_to_another(site, version, others):
+    listener = await site.listen(9)
+    await site.apply({"a.test": DEAD}, certificates())
+    requests = []
+    for body in ((), ("-d", "x")):
+        site.entered.clear()
+        requests.append(asyncio.create_task(site.curl("https://a.test/slow", version, *body)))
+        await site.entered.wait()
+    await site.apply({"a.test": "t2", **others})
+    site.entered.clear()
+    await listener.stop()
+    await site.apply({"a.test": "t2", **others}, node={"lost": frozenset({DEAD})})
+    assert (await requests[1]).status == 502
+    await asyncio.wait_for(site.entered.wait(), TIMEOUT)
+    site.release.set()
+    assert (await requests[0]).task == "t2"
+
+
+@root
+async def test_a_lost_task_that_is_still_the_only_one_may_answer_new_requests(site):
+    await site.apply({A: "t1"})
+    websocket = await site.websocket()
+    lost = {"lost": frozenset({"t1"})}
+    await until_ended(site, websocket, {A: "t1"}, node=lost)
+    slow = asyncio.create_task(site.curl("http://a.test/slow", "-d", "x"))
+    await site.entered.wait()
+    await site.apply({A: "t1", **OTHER}, node=lost)
+    site.release.set()
+    assert (await slow).task == "t1"
