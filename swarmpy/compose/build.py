@@ -127,9 +127,11 @@ _long = record(
         "shm_size": size,
         "ssh": _ssh,
         "ulimits": named(ulimit),
-        **ignored("provenance sbom", "pushed images carry no attestations"),
-        **ignored("isolation", "it applies to Windows only"),
-        **ignored("privileged", "list `security.insecure` in `entitlements`, if the Engine allows it"),
+        **ignored("provenance sbom", "pushed images carry no attestations", "false"),
+        **ignored("isolation", "it applies to Windows only", "default"),
+        **ignored(
+            "privileged", "list `security.insecure` in `entitlements`, if the Engine allows it", "false"
+        ),
     }
 )
 section = shorthand("context", _long)

@@ -1,13 +1,22 @@
-"""`depends_on`: checking it against the selected services, and converting it to the service label."""
+"""`depends_on`: checking it against the selected services, and converting it to the service label.
+
+Its list form and `links` only order first starts. Earlier versions ignored them, so they are never an error.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
+from typing import Any
+
 from swarmpy.compose.context import Context
-from swarmpy.compose.errors import ComposeError, quote, suggest
+from swarmpy.compose.errors import ComposeError, message, quote, suggest
 from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope
 from swarmpy.model.labels import dependencies
+from swarmpy.model.labels.registry import PREFIX
 
+LISTED_KEY = "x-swarmpy-listed"
+"""Marks an entry that a file has in the list form, so that it merges with other files' mappings."""
 CONDITIONS = {
     "service_started": dependencies.STARTED,
     "service_healthy": dependencies.HEALTHY,
@@ -22,17 +31,21 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
     Raises ComposeError.
     """
     for name, service in services.items():
-        if "depends_on" not in service:
+        if not (entries := service.pop("depends_on", None)):
             continue
-        entries = service["depends_on"] = service["depends_on"].clone()
-        for target, entry in list(entries.items()):
+        if all(map(_is_listed, entries.values())):
+            service["depends_on"] = list(entries)
+            continue
+        entries = service["depends_on"] = entries.clone()
+        for target, entry in _conditional(service).items():
             where, path = entries.at(target), f"services.{name}.depends_on.{target}"
             if entry.get("restart") is True:
                 context.warn(entry.at("restart"), f"{path}.restart is ignored: dependents are not restarted")
             if entry.get("required", True) is False:
-                effect = "is awaited like a required one" if target in services else "is not deployed"
-                context.warn(where, f"the optional dependency {quote(target)} of {quote(name)} {effect}")
-                if target not in services:
+                if target in services:
+                    subject = f"the optional dependency {quote(target)} of {quote(name)}"
+                    context.warn(where, f"{subject} is awaited like a required one")
+                else:
                     del entries[target]
             elif target not in services:
                 advice = suggest(target, services, "define it, or set `required: false`")
@@ -43,9 +56,20 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
                 )
             if target in services and CONDITIONS.get(entry.get("condition", "")) == dependencies.COMPLETED:
                 _make_job(target, services[target], context)
-    graph = {name: service.get("depends_on", ()) for name, service in services.items()}
+    graph = {name: _conditional(service) for name, service in services.items()}
     if cycle := dependencies.find_cycle(graph):
-        raise ComposeError(graph[cycle[0]].at(cycle[1]), dependencies.cycle_message(cycle))
+        raise ComposeError(services[cycle[0]]["depends_on"].at(cycle[1]), dependencies.cycle_message(cycle))
+
+
+def _is_listed(entry: Section) -> bool:
+    return entry == {LISTED_KEY: True}
+
+
+def _conditional(service: Section) -> dict[str, Section]:
+    """The entries of `depends_on` that some file has in the mapping form."""
+    entries = service.get("depends_on")
+    items = entries.items() if isinstance(entries, dict) else ()
+    return {target: entry for target, entry in items if not _is_listed(entry)}
 
 
 def _make_job(name: str, service: Section, context: Context) -> None:
@@ -66,7 +90,7 @@ def _make_job(name: str, service: Section, context: Context) -> None:
 
 def label(service: Section, scope: Scope) -> dict[str, str]:
     """Return the label for `depends_on`, merged with the one in `deploy.labels`. Raises ComposeError."""
-    if not (entries := service.get("depends_on")):
+    if not (entries := _conditional(service)):
         return {}
     conditions = dependencies.from_labels(service.get("deploy", {}).get("labels", {}))
     for target, entry in entries.items():
@@ -79,3 +103,54 @@ def label(service: Section, scope: Scope) -> dict[str, str]:
     except ValueError as error:
         raise ComposeError(service.at("depends_on"), f"invalid depends_on: {error}") from None
     return {dependencies.LABEL: text}
+
+
+def start_order(
+    services: Section, specs: dict[str, dict[str, Any]], inactive: Collection[str], warnings: list[str]
+) -> dict[str, list[str]]:
+    """Return, for each service, the names in the cluster of those that should run before its first start."""
+    keys = {spec["Name"].lower(): name for name, spec in specs.items()}
+    graph = {
+        name: [keys[other] for other in dependencies.from_labels(spec["Labels"]) if other in keys]
+        for name, spec in specs.items()
+    }
+    order: dict[str, list[str]] = {name: [] for name in services}
+    for name, service in services.items():
+        for key, target in _listed(service):
+            if target in graph[name]:
+                continue
+            if target not in specs:
+                problem = "its profile is not selected" if target in inactive else "there is no such service"
+            elif len(order[name]) == dependencies.MAX_DEPENDENCIES:
+                problem = f"a service waits for at most {dependencies.MAX_DEPENDENCIES} others"
+            else:
+                problem = _why_idle(specs[target]) or _why_circular(graph, name, target)
+            if problem:
+                text = f"{quote(name)} does not wait for {quote(target)}: {problem}"
+                warnings.append(message(service.at(key), text))
+            else:
+                graph[name].append(target)
+                order[name].append(specs[target]["Name"].lower())
+    return order
+
+
+def _listed(service: Section) -> Iterator[tuple[str, str]]:
+    """Yield the key and the service of each entry that only orders first starts."""
+    yield from (("depends_on", target) for target in service.get("depends_on", ()))
+    yield from (("links", link.partition(":")[0]) for link in service.get("links", ()))
+
+
+def _why_idle(spec: dict[str, Any]) -> str:
+    if f"{PREFIX}schedule" in spec["Labels"]:
+        return "it is a scheduled job"
+    return "it has no replicas" if any(0 in counts.values() for counts in spec["Mode"].values()) else ""
+
+
+def _why_circular(graph: dict[str, list[str]], name: str, target: str) -> str:
+    paths, seen = [[name, target]], {target}
+    for path in paths:
+        if path[-1] == name:
+            return f"that would be a cycle ({' -> '.join(path)})"
+        paths += [[*path, other] for other in graph[path[-1]] if other not in seen]
+        seen.update(graph[path[-1]])
+    return ""

@@ -21,12 +21,14 @@ from swarmpy.compose.errors import ComposeError, message, quote
 from swarmpy.compose.readers import Reader, Section, integer, lenient, parsed, sequence, string
 from swarmpy.compose.scope import omit_empty
 from swarmpy.model.syntax import grammar
+from swarmpy.model.syntax.tmpfs import TMPFS_OPTION
 
 Json = dict[str, Any]
 CPU_PERIOD = 100_000
 """The kernel's default period of a CPU quota, in microseconds."""
 MAX_SECCOMP_BYTES = 64 * 1024
 _CONTAINER = "TaskTemplate.ContainerSpec"
+_CONDITIONS = {"": "any", "always": "any", "unless-stopped": "any", "no": "none", "false": "none"}
 
 
 def tmpfs_mount(text: str) -> Json:
@@ -71,7 +73,7 @@ def privilege(text: str) -> tuple[str, Any]:
     raise ValueError(text)
 
 
-def _checked(check: Callable[[str], object], advice: str) -> Reader:
+def checked(check: Callable[[str], object], advice: str) -> Reader:
     """A string for which `check` neither raises ValueError nor returns a false value."""
 
     def parse(text: str) -> str:
@@ -82,15 +84,31 @@ def _checked(check: Callable[[str], object], advice: str) -> Reader:
     return parsed(parse, advice)
 
 
-def _each(item: Reader) -> Reader:
+def each(item: Reader) -> Reader:
     """One value or a list, without the entries that `item` rejects."""
     read = sequence(lenient(item), single=True)
     return lenient(lambda *args: [entry for entry in read(*args) if entry is not None])
 
 
+def _tmpfs_entry(node: Node, path: str, context: Context) -> str:
+    """An entry of `tmpfs`, without the options that no node could mount it with."""
+    text: str = checked(tmpfs_mount, "write an absolute path, with options after a colon")(
+        node, path, context
+    )
+    if not context.interpolate and "$" in text:
+        return text
+    target, _, options = text.partition(":")
+    invalid = [option for option in options.split(",") if not TMPFS_OPTION.fullmatch(option)]
+    for option in invalid:
+        advice = "use options such as noexec, size=64m or uid=1000"
+        context.warn(node.where, f"option {quote(option)} in {path} is ignored: {advice}")
+    valid = ",".join(option for option in options.split(",") if option not in invalid)
+    return f"{target}:{valid}".removesuffix(":")
+
+
 def _security_option(node: Node, path: str, context: Context) -> str:
     advice = "services support no-new-privileges, label, seccomp and apparmor=unconfined"
-    text: str = _checked(privilege, advice)(node, path, context)
+    text: str = checked(privilege, advice)(node, path, context)
     with suppress(ValueError):  # it has a variable, and interpolation is off
         if (found := privilege(text))[0] == "Seccomp.Profile":
             return f"seccomp={context.path(found[1])}"
@@ -100,21 +118,22 @@ def _security_option(node: Node, path: str, context: Context) -> str:
 FIELDS: dict[str, Reader] = {
     "cpu_period": lenient(integer(0, 1_000_000)),
     "cpu_quota": lenient(integer(-1, 10**9)),
-    "dns_opt": _each(_checked(re.compile(r"[!-~]+").fullmatch, "write one option, such as ndots:2")),
-    "group_add": _each(_checked(bool, "use a group's name or number")),
-    "label_file": _each(lambda node, path, context: context.path(string(node, path, context))),
+    "dns_opt": each(checked(re.compile(r"[!-~]+").fullmatch, "write one option, such as ndots:2")),
+    "group_add": each(checked(bool, "use a group's name or number")),
+    "label_file": each(lambda node, path, context: context.path(string(node, path, context))),
     "mem_swappiness": lenient(integer(0, 100)),
     "memswap_limit": lenient(
         parsed(lambda text: -1 if text == "-1" else grammar.parse_size(text), "use a size such as 1G, or -1")
     ),
     "network_mode": lenient(
-        _checked(
-            lambda text: text in ("", "host"), "only `host` is supported, so the service joins `networks`"
+        checked(
+            lambda text: text in ("", "host", "bridge", "default"),
+            "only `host` is supported, so the service joins `networks`",
         )
     ),
     "scale": lenient(integer()),
-    "security_opt": _each(_security_option),
-    "tmpfs": _each(_checked(tmpfs_mount, "write an absolute path, with options after a colon")),
+    "security_opt": each(_security_option),
+    "tmpfs": each(_tmpfs_entry),
 }
 """The readers of the keys. `restart` is not here, because an invalid value of it has always been an error."""
 
@@ -139,8 +158,10 @@ def _with(section: Json | None, path: str, value: Any) -> Json:
 
 
 def _restart(service: Section, spec: Json) -> Any:
-    if "restart_policy" in service.get("deploy", {}):
-        raise _Conflict("deploy.restart_policy is used instead")
+    if (policy := service.get("deploy", {}).get("restart_policy")) is not None:
+        if _CONDITIONS.get(service["restart"], service["restart"]) != (policy.get("condition") or "any"):
+            raise _Conflict("deploy.restart_policy is used instead")
+        return dig(spec, "TaskTemplate.RestartPolicy")
     if service["restart"] in ("no", "false"):
         return {"Condition": "none"}
     return dig(spec, "TaskTemplate.RestartPolicy")
@@ -202,7 +223,7 @@ def _cpu_quota(service: Section, spec: Json) -> Any:
 
 
 def _host_network(service: Section, spec: Json) -> Any:
-    if not service["network_mode"]:
+    if service["network_mode"] != "host":
         return dig(spec, "TaskTemplate.Networks")
     if service.get("networks") or service.get("ports"):
         raise _Conflict("remove `networks` and `ports` to use the host's network")

@@ -249,13 +249,22 @@ def shorthand(key: str, long: Reader) -> Reader:
     return short_or_long(lambda node, path, context: long(Node({key: node}, node.where), path, context), long)
 
 
-def ignored(keys: str, reason: str) -> dict[str, Reader]:
-    """Fields for the space-separated `keys`, which have no effect and produce a warning."""
+def ignored(keys: str, reason: str, met: str = "") -> dict[str, Reader]:
+    """Fields for the space-separated `keys`, which have no effect and produce a warning. An empty value asks
+    for nothing, and those in `met` ask for what happens anyway.
+    """
 
     def read(node: Node, path: str, context: Context) -> None:
-        context.warn(node.where, f"{path} is ignored: {reason}")
+        is_scalar = not isinstance(node.value, list | dict)
+        if node.source.lower() not in ("", *met.split()) if is_scalar else node.value:
+            context.warn(node.where, f"{path} is ignored: {reason}")
 
     return dict.fromkeys(keys.split(), read)
+
+
+def unused(keys: str) -> dict[str, Reader]:
+    """Fields for the space-separated `keys`, which ask nothing of a deployment."""
+    return dict.fromkeys(keys.split(), lambda *_: None)
 
 
 def lenient(reader: Reader) -> Reader:

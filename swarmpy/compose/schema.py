@@ -12,9 +12,10 @@ from typing import Any
 
 from swarmpy.compose import build, canary, devices, equivalents, routes, shortforms
 from swarmpy.compose.context import Context
-from swarmpy.compose.dependencies import CONDITIONS
+from swarmpy.compose.dependencies import CONDITIONS, LISTED_KEY
 from swarmpy.compose.document import Node
-from swarmpy.compose.errors import ComposeError
+from swarmpy.compose.equivalents import checked, each
+from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.readers import (
     Reader,
     Section,
@@ -36,11 +37,14 @@ from swarmpy.compose.readers import (
     shorthand,
     size,
     string,
+    unused,
 )
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
+from swarmpy.model import platforms
 from swarmpy.model.syntax import grammar
 
 _UNSUPPORTED = "Swarm services do not support it"
+_DNS_NAME = r"(?=.{1,253}\Z)(?:[\w-]{1,63}\.)*[\w-]{1,63}"
 _strings = sequence(string)
 _one_or_more = sequence(string, single=True)
 _count = integer()
@@ -77,7 +81,7 @@ _long_port = record(
         "protocol": choice("tcp", "udp", "sctp", fold=True),
         "mode": choice("ingress", "host"),
         "host_ip": parsed(lambda text: text and grammar.parse_host_address(text), "use an IP address"),
-        **ignored("name app_protocol", "it only describes the port"),
+        **unused("name app_protocol"),
     },
     "target",
 )
@@ -243,12 +247,24 @@ _healthcheck = record(
     }
 )
 _env_file = record({"path": _path, "required": boolean, "format": choice("raw")}, "path")
-_dependency = record({"condition": choice(*CONDITIONS), "required": boolean, "restart": boolean})
+_dependency = record(
+    {"condition": choice(*CONDITIONS), "required": boolean, "restart": boolean, LISTED_KEY: boolean}
+)
 
 
-def _short_dependencies(node: Node, path: str, context: Context) -> None:
-    hint = "to wait for a service, write `NAME: {condition: service_started}`"
-    context.warn(node.where, f"{path} is ignored in its list form, as in Swarm: {hint}")
+def _short_dependencies(node: Node, path: str, context: Context) -> Section:
+    result = Section(node.where)
+    for name in each(string)(node, path, context) or ():
+        result[name] = Section(node.where, **{LISTED_KEY: True})
+    return result
+
+
+def _external_links(node: Node, path: str, context: Context) -> None:
+    """As in Compose, a container on a shared network is found by its own name."""
+    for name, _, alias in (link.partition(":") for link in each(string)(node, path, context) or ()):
+        if alias not in ("", name):
+            advice = f"use the name {quote(name)}, or give that service `aliases`"
+            context.warn(node.where, f"the alias {quote(alias)} in {path} is ignored: {advice}")
 
 
 SERVICE_FIELDS: dict[str, Reader] = {
@@ -287,16 +303,23 @@ SERVICE_FIELDS: dict[str, Reader] = {
     NAME_KEY: string,
     DEFAULT_NETWORK_KEY: boolean,
     **equivalents.FIELDS,
-    **ignored("container_name", "if other services use this name, add it to the network's `aliases`"),
-    **ignored("expose", "services on one network reach each other by name on all ports"),
-    **ignored("links external_links", "use the service's name, or give it `aliases` on a shared network"),
-    **ignored("cpu_count cpu_percent cpu_shares", "use deploy.resources"),
+    "container_name": lenient(checked(re.compile(f"|{_DNS_NAME}", re.ASCII).fullmatch, "use a DNS name")),
+    "expose": each(string),
+    "links": each(
+        checked(re.compile(rf"[\w.-]+(?::{_DNS_NAME})?", re.ASCII).fullmatch, "write SERVICE[:NAME]")
+    ),
+    "platform": lenient(parsed(lambda text: text and platforms.parse(text), "use one such as linux/amd64")),
+    **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
+    "external_links": _external_links,
+    **ignored("pull_policy", "images are resolved as --resolve-image says", "always missing if_not_present"),
+    **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
+    **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
+    **ignored("volume_driver", _UNSUPPORTED, "local"),
+    **ignored("cpu_count cpu_percent cpu_shares", "use deploy.resources", "0"),
     **ignored(
-        "annotations attach blkio_config cgroup cgroup_parent cgroupns_mode cpu_rt_period cpu_rt_runtime "
-        "cpuset develop domainname gpus ipc mac_address "
-        "models oom_kill_disable pid platform post_start pre_start pre_stop "
-        "provider pull_policy pull_refresh_after runtime storage_opt use_api_socket userns_mode "
-        "uts volume_driver volumes_from",
+        "annotations blkio_config cgroup_parent cpu_rt_period cpu_rt_runtime cpuset domainname gpus "
+        "mac_address models pid post_start pre_start pre_stop provider pull_refresh_after runtime "
+        "storage_opt userns_mode uts volumes_from",
         _UNSUPPORTED,
     ),
 }
@@ -317,7 +340,7 @@ _network = record(
         "attachable": boolean,
         "ipam": record({"driver": string, "config": sequence(_pool), **ignored("options", _UNSUPPORTED)}),
         "enable_ipv6": boolean,
-        **ignored("enable_ipv4", "every network has IPv4 addresses"),
+        **ignored("enable_ipv4", "every network has IPv4 addresses", "true"),
     }
 )
 _volume = record({**_COMMON, **_DRIVER, **ignored("spec", "cluster volumes are not supported")})

@@ -13,7 +13,7 @@ from swarmpy.model.labels import registry as service_labels
 from swarmpy.model.syntax import durations, grammar
 
 Json = dict[str, Any]
-_PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
+PREDEFINED_NETWORKS = ("default", "bridge", "host", "none")
 _BIND_RECURSION = {
     "disabled": "NonRecursive",
     "writable": "ReadOnlyNonRecursive",
@@ -223,7 +223,7 @@ def _attachments(name: str, service: Section, scope: Scope) -> list[Json]:
     result = []
     for key, attachment in service_networks(service).items():
         target = scope.name(key, scope.definition("networks", key, attachment.where))
-        needs_alias = target not in _PREDEFINED_NETWORKS and scope.service_name(name) != name
+        needs_alias = target not in PREDEFINED_NETWORKS and scope.service_name(name) != name
         aliases = [*attachment.get("aliases", ()), *([name] if needs_alias else [])]
         result.append(
             omit_empty(Target=target, Aliases=aliases, DriverOpts=dict(attachment.get("driver_opts", {})))

@@ -66,7 +66,7 @@ def volume(node: Node, path: str, context: Context) -> Section | str:
             result["volume"] = Section(node.where, nocopy=True)
         elif option in PROPAGATIONS:
             result["bind"] = Section(node.where, propagation=option)
-        else:
+        elif option not in ("cached", "consistent", "delegated"):  # Linux mounts are always consistent
             context.warn(node.where, f"mount option {quote(option)} is ignored: services do not support it")
     return result
 

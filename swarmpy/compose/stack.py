@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import equivalents
+from swarmpy.compose import equivalents, optional
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
@@ -34,6 +34,8 @@ class Stack:
     locations: dict[str, str] = field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`, for external objects too."""
     applied: list[equivalents.Applied] = field(default_factory=list)
+    optional: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """By service name, the settings that the daemon applies where it can."""
     uses_name: bool = False
     """Whether the stack's name was substituted for COMPOSE_PROJECT_NAME."""
 
@@ -50,6 +52,8 @@ def convert(project: Project, namespace: str) -> Stack:
         on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
         for key, attachment in () if on_host else service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
+    specs = dict(zip(project.model["services"], stack.services, strict=True))
+    stack.optional = optional.convert(project, scope, specs, stack.warnings)
     for kind, bodies, definitions in (
         ("network", stack.networks, networks),
         ("secret", stack.secrets, project.model.get("secrets", {})),
@@ -63,9 +67,7 @@ def convert(project: Project, namespace: str) -> Stack:
                 continue
             body = {"Name": name, "Labels": scope.labels(definition)}
             try:
-                body |= (
-                    _network(key, definition, stack) if kind == "network" else _payload(kind, key, definition)
-                )
+                body |= _network(definition) if kind == "network" else _payload(kind, key, definition)
             except ComposeError as error:
                 if not _is_dispensable(kind, key, definition, project):
                     raise
@@ -118,12 +120,10 @@ def _external_warnings(model: Section) -> list[str]:
     ]
 
 
-def _network(key: str, network: Section, stack: Stack) -> dict[str, Any]:
+def _network(network: Section) -> dict[str, Any]:
     driver = network.get("driver") or "overlay"
-    if driver == "bridge":
+    if driver == "bridge":  # it is meant to connect the services, which across nodes takes an overlay
         driver = "overlay"
-        text = f"network {quote(key)} is created as an overlay: a bridge cannot connect tasks across nodes"
-        stack.warnings.append(message(network.at("driver"), text))
     ipam = network.get("ipam", {})
     pools = [
         omit_empty(

@@ -19,3 +19,5 @@ MAX_EXPOSED_PORTS = 8
 """Exposed ports in a task's status. More than one only serve an error message."""
 MAX_PROBES = 8
 """Routes of a task that get a readiness probe. Their answers are stored in its status."""
+MAX_ALIASES = 64
+"""The names that `container_name` and `links` give one service, counted once for each network."""

@@ -62,6 +62,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The cluster's default, if the template has none."""
     rotate_logs: bool = False
     """Whether its logs are rotated if neither it nor the Engine has log options."""
+    awaited: bool = False
+    """Whether another service starts once this task runs, and will then connect to it."""
     expected_answers: tuple[tuple[str, str], ...] = ()
     """By route, what its readiness probe demands (see `route_probes`)."""
 

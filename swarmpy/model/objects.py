@@ -1199,6 +1199,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The names of the variables that a deployment took from its client's environment, if they are known."""
     warnings: tuple[str, ...] = ()
     """The keys of a deployment's warnings; see model/warning_keys.py."""
+    optional_keys: tuple[str, ...] = ()
+    """The IDs of a deployment's services and their optional Compose keys; see plan/stack/optional.py."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

@@ -15,8 +15,8 @@ FILE = """
 services:
   db:
     image: db:1
-    container_name: db
-    links: [db]
+    ipc: host
+    pid: host
     environment: {PASSWORD: "${PW:-changeme}", VERSION: "%s"}
 """
 

@@ -145,7 +145,7 @@ def test_bridge_becomes_overlay_and_host_gets_no_alias() -> None:
         service("networks: [n, host]") + "networks:\n  n: {driver: bridge}\n  host: {external: true}"
     )
     assert [network["Driver"] for network in stack.networks] == ["overlay"]
-    assert stack.warnings[0].startswith('compose.yaml:6: network "n" is created as an overlay')
+    assert not stack.warnings
     assert stack.services[0]["TaskTemplate"]["Networks"][0] == {"Target": "host"}
 
 
@@ -168,7 +168,7 @@ def test_size_limits(kind: str, limit: int) -> None:
             stack_of(text)
 
 
-@pytest.mark.parametrize("key", ["container_name: c", "expose: [80]", "ipc: host",
+@pytest.mark.parametrize("key", ["container_name: a b", "platform: windows", "links: [b]", "external_links: [b:c]", "ipc: host",
     "network_mode: none", "tmpfs: run", "depends_on: [b]",
     "networks: {default: {ipv4_address: 10.0.0.2}}", "volumes: ['/a:/a:Z']", "cpu_shares: 2"])  # fmt: skip
 def test_keys_without_effect_are_warnings(key: str) -> None:

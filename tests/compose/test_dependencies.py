@@ -41,8 +41,7 @@ def test_conditions_merge_with_overrides_and_the_label(load):
 @pytest.mark.parametrize(
     ("entry", "label", "warning"),
     [
-        ("- db", None, "ignored in its list form"),
-        ("job: {required: false}", None, "is not deployed"),
+        ("- job", None, "its profile is not selected"),
         ("db: {required: false}", "s_db:started", "awaited like a required one"),
         ("db: {restart: true}", "s_db:started", "restart is ignored"),
     ],

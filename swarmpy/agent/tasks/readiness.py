@@ -97,7 +97,8 @@ class ReadinessMonitor:
         if ports is not None:
             self._unreadable_since.pop(key, None)
             self._open_ports[key] = ports
-            done = self._awaited[key].ports <= ports
+            wait = self._awaited[key]
+            done = wait.ports <= ports if wait.needs_all else bool(wait.ports & ports)
         else:
             if key not in self._unreadable_since:
                 self._unreadable_since[key] = now

@@ -33,6 +33,7 @@ from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan import features
 from swarmpy.plan import stack as stacks
 from swarmpy.plan.releases import history
+from swarmpy.plan.stack.model import optional_key_ids
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.snapshot import ClusterState
 
@@ -40,6 +41,8 @@ MAX_BODY_BYTES = 32 * 1024 * 1024
 MAX_VARIABLES = 1000
 """The number of variables that a release records. With more, or a longer name, it records none."""
 MAX_VARIABLE_LENGTH = 200
+MAX_OPTIONAL_KEYS = 1000
+"""The same number for the services and their optional keys."""
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -54,6 +57,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     recreate: bool = False
     declared: frozenset[str] = frozenset()
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
+    optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
+    """By service name. A client that knows of them lists every service."""
     atomic: bool = False
     message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
     commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
@@ -95,6 +100,8 @@ class StacksApi:
         if params.atomic or params.message:
             with plain_errors():
                 features.require(state, [features.RELEASES])
+        if last := history.last_deployment(state, stack.name):
+            stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []
         try:
             steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
@@ -112,7 +119,7 @@ class StacksApi:
                 number = await shielded(self._apply(state, stack.name, params, steps, applied))
         except stacks.StackError as error:
             return error_response(error, applied)
-        return steps_response(steps, release=number)
+        return steps_response(steps, release=number, optional=True)
 
     async def _apply(
         self,
@@ -143,7 +150,9 @@ class StacksApi:
         )  # fmt: skip
         if features.is_in_use(state, features.RELEASE_RECORDS):
             warnings = _warning_keys(state, params, steps)
-            release = msgspec.structs.replace(release, variables=_variables(params), warnings=warnings)
+            release = msgspec.structs.replace(
+                release, variables=_variables(params), warnings=warnings, optional_keys=_optional_keys(params)
+            )
         return await apply_as_release(self._context, release, steps, applied)
 
     async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
@@ -158,6 +167,11 @@ def _variables(params: _DeployBody) -> tuple[str, ...] | None:
     if names is None or len(names) > MAX_VARIABLES or any(len(name) > MAX_VARIABLE_LENGTH for name in names):
         return None
     return tuple(sorted(names))
+
+
+def _optional_keys(params: _DeployBody) -> tuple[str, ...]:
+    found = optional_key_ids(params.optional)
+    return () if len(found) > MAX_OPTIONAL_KEYS else found
 
 
 def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:
@@ -191,6 +205,7 @@ def _stack(name: str, params: _DeployBody) -> stacks.Stack:
         recreate=params.recreate,
         declared=params.declared,
         binds=params.binds,
+        optional=params.optional,
         user=restricted_user(),
     )
 

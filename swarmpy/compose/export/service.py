@@ -255,7 +255,7 @@ def _rollout(config: Fields) -> Json:
     return compact(
         parallelism=None if parallelism == 1 else parallelism,
         delay=duration(config.take("Delay", 0)),
-        failure_action=config.take("FailureAction", "pause"),
+        failure_action=config.take("FailureAction"),
         monitor=duration(config.take("Monitor", 5 * _SECOND) or None),
         max_failure_ratio=config.take("MaxFailureRatio", 0),
         order=config.take("Order", "stop-first"),

@@ -16,6 +16,7 @@ from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import features
+from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
@@ -62,6 +63,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         marks=start_marks(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         rotate_logs=disks.rotates_logs(state),
+        awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),
     )
 

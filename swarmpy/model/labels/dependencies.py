@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter
 
 LABEL = "io.swarmpy.depends-on"
+ORDER_LABEL = "io.swarmpy.start-after"
+"""Service label: the services, separated by commas, that should run before its first start."""
 STARTED, HEALTHY, COMPLETED = CONDITIONS = ("started", "healthy", "completed")
 MAX_DEPENDENCIES = 64
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?")
@@ -43,6 +45,12 @@ def from_labels(labels: Mapping[str, str]) -> dict[str, str]:
         return parse(labels[LABEL]) if LABEL in labels else {}
     except ValueError:
         return {}
+
+
+def predecessors(labels: Mapping[str, str]) -> list[str]:
+    """Return the valid names in a service's ORDER_LABEL, in lower case."""
+    names = (name.strip().lower() for name in labels.get(ORDER_LABEL, "").split(",")[:MAX_DEPENDENCIES])
+    return [name for name in names if _NAME.fullmatch(name)]
 
 
 def find_cycle(graph: Mapping[str, Iterable[str]]) -> list[str]:

@@ -139,11 +139,18 @@ def _routes(subject: Subject, _labels: Mapping[str, str]) -> Iterator[Grant | Ne
 
 
 def _dependencies(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
-    owner = subject.owner
-    for name in dependencies.from_labels(labels):
+    return _awaited(subject.owner, dependencies.LABEL, dependencies.from_labels(labels))
+
+
+def _start_order(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
+    return _awaited(subject.owner, dependencies.ORDER_LABEL, dependencies.predecessors(labels))
+
+
+def _awaited(owner: Owner, label: str, names: Iterable[str]) -> Iterator[Need]:
+    for name in names:
         found = owner.state.service_named(name)
         if stack_of(found) != owner.stack if found else not name.startswith(f"{owner.stack.lower()}_"):
-            yield Need("", Grant("label", dependencies.LABEL), name)
+            yield Need("", Grant("label", label), name)
 
 
 def _autoscale(subject: Subject, _labels: Mapping[str, str]) -> Iterable[Grant]:
@@ -165,6 +172,7 @@ def _prefixed(rule: Rule, *names: str) -> dict[str, Rule]:
 LABELS: dict[str, Rule] = {
     **_prefixed(_routes, "routes"),
     **_prefixed(_dependencies, "depends-on"),
+    **_prefixed(_start_order, "start-after"),
     **_prefixed(_autoscale, "autoscale"),
     **_prefixed(_devices, "devices"),
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),

@@ -46,6 +46,13 @@ def contested(
         yield "".join(pattern.partition("*")[:2])
 
 
+def is_taken(state: ClusterState, stack: str, network: Network, name: str) -> bool:
+    """Return whether a neighbour on `network` already finds something outside the stack by that name."""
+    owner = Owner(state, stack)
+    visible = _networks_of_neighbours(owner, network)
+    return bool(visible) and name.lower() in map(str.lower, _names_of_others(owner, visible))
+
+
 def _networks_of_neighbours(owner: Owner, network: Network) -> set[str]:
     """Return the IDs of all networks of the other stacks' services and of the containers on `network`."""
     state, own = owner.state, {service.id for service in owner.own_services}

@@ -24,6 +24,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan.access import fields, specs
 from swarmpy.plan.access.ownership import Owner, stack_of
+from swarmpy.plan.routes.admission import check_own_ports
 from swarmpy.plan.stack import NAMESPACE_LABEL, Stack, StackError, Step, binds
 from swarmpy.plan.stack.bind_placement import checked_mounts
 from swarmpy.state.snapshot import ClusterState
@@ -58,6 +59,7 @@ def prepare(state: ClusterState, user: User, stack: Stack) -> Stack:
     for service in (service_view(text) for text, _ in stack.services):
         with _about("service", service.name):
             _check_member(state, stack.name, "service", service.name, service.labels.get(NAMESPACE_LABEL))
+            check_own_ports(state, service)  # a grant for such a port would not help
             old = state.service_named(service.name)
             try:
                 specs.check_additions(state, user, old and old.requested, service, declared=names)

@@ -18,6 +18,7 @@ from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ContainerSpec, Mount, Resources, ServiceSpec, TaskTemplate
+from swarmpy.model.syntax.tmpfs import TMPFS_OPTION
 from swarmpy.plan import template
 from swarmpy.plan.admission import runnable, validate
 from swarmpy.plan.orchestrator.modes.registry import MODES
@@ -45,11 +46,6 @@ _PROC_FILES = re.compile(
 )
 """Where runc allows a bind mount in /proc."""
 _ENGINE_FILES = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")
-_TMPFS_OPTION = re.compile(
-    r"(?:no)?(?:suid|dev|exec|mand|(?:dir|rel|strict)?atime)|r[ow]|(?:a|dir)?sync|defaults|noswap|remount"
-    r"|r?(?:bind|private|shared|slave|unbindable)|mpol=.*|mode=[0-7]+|[ug]id=(?:\d+|0x[\da-f]+)"
-    r"|(?:size|nr_inodes|nr_blocks)=(?:\d+|0x[\da-f]+)[kmgtpeKMGTPE]?%?|"
-)
 _SIZE = r"\+?[\d.]+(?:e\d+)? ?(?:[kmgtp]i?)?b?", "a size, such as 10m"
 _LOG_VALUES = {
     "mode": ("|blocking|non-blocking", "blocking or non-blocking"),
@@ -227,7 +223,7 @@ def _mount_problems(mount: Mount) -> Iterator[str]:
         yield "a bind mount takes no volume options; remove them"
     if kind == "tmpfs" and mount.tmpfs_options is not None:
         for option in ",".join(map("=".join, mount.tmpfs_options.options)).split(","):
-            if not _TMPFS_OPTION.fullmatch(option):
+            if not TMPFS_OPTION.fullmatch(option):
                 yield f"{option[:64]!r} is not a tmpfs option; use ones such as noexec, size=64m or uid=1000"
     if kind == "volume":
         yield from _volume_problems(mount)

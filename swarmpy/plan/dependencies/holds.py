@@ -22,9 +22,15 @@ def held_services(state: ClusterState) -> list[Service]:
     return sorted(rows.values(), key=lambda service: service.id) if rows else []
 
 
+def is_awaited(state: ClusterState, service: Service) -> bool:
+    """Return whether another service's first start waits for this one to run."""
+    waiting = (other for other in held_services(state) if other.awaits_start)
+    return any(service.name.lower() in dependencies.predecessors(other.view.labels) for other in waiting)
+
+
 def hold_start(now: int, service: Service) -> Service:
     """Hold a new service if it has dependencies. If they are met, the same batch releases it."""
-    if not dependencies.from_labels(service.view.labels):
+    if not (dependencies.from_labels(service.view.labels) or dependencies.predecessors(service.view.labels)):
         return service
     return replace(service, held=DependencyHold(since=now))
 

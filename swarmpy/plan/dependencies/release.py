@@ -11,10 +11,10 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging
-from swarmpy.plan.dependencies import conditions
+from swarmpy.plan.dependencies import conditions, first_start
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.dependencies.holds import held_services
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -22,15 +22,17 @@ from swarmpy.state.snapshot import ClusterState
 def plan(now: int, state: ClusterState) -> Plan:
     """Release each held service whose dependencies meet their conditions."""
     changes: list[Change] = []
+    deadlines: list[int] = []
     for service in held_services(state):
-        if any(conditions.unmet(state, service)):
+        deadlines += (ahead := first_start.deadlines(now, state, service)).values()
+        if ahead or any(conditions.unmet(state, service)):
             continue
         try:
             changes.append(Put(without_hold(now, state, service), "its dependencies met their conditions"))
         except ClusterError:
             continue  # `hold_status` reports it
         state = state.with_changes(changes[-1:], at=now)  # the next release must not take the same port
-    return Plan(tuple(changes), now) if changes else EMPTY_PLAN
+    return Plan(tuple(changes), now if changes else earliest(deadlines))
 
 
 def hold_status(now: int, state: ClusterState, service: Service) -> Wait | None:
@@ -52,7 +54,9 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
 
 
 def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
-    if found := conditions.waits(now, state, service):
+    ahead = first_start.deadlines(now, state, service)
+    found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
+    if found := conditions.waits(now, state, service) + found:
         return found
     try:
         without_hold(now, state, service)

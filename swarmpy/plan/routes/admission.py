@@ -28,6 +28,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     """Check a service that has routes, or that publishes ports while another has routes."""
     settings = cluster_settings(state)
     others = [one for one in state.services.rows.values() if one.name != spec.name]
+    check_own_ports(state, spec)
     _check_published(_numbers(settings), spec.name, spec.ports)
     if not spec.routes:
         return
@@ -44,6 +45,19 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     _check_default_port(state, spec)
     if not ports.has_routes(state):
         _check_free(state, _numbers(settings), others)
+
+
+def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a routed service that also publishes a port of the proxy, as it did before it had routes."""
+    numbers = _numbers(cluster_settings(state))
+    for port in spec.ports if spec.routes else ():
+        if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
+            is_target = any(route.port in (0, port.target_port) for route in spec.routes)
+            advice = f", and make sure that the route has port={port.target_port}" if is_target else ""
+            raise InvalidArgument(
+                f"port {port.published_port} cannot both serve routes and be published by service "
+                f"{spec.name}: its routes answer there, so remove it from `ports` or --publish{advice}"
+            )
 
 
 def check_settings(state: ClusterState, spec: SwarmSpec) -> None:

@@ -5,7 +5,26 @@ rejected before anything changes, and the same pass yields the diff for `stack d
 every change, and every difference from the stack that remains afterwards.
 """
 
-from swarmpy.plan.stack.model import NAMESPACE_LABEL, Bind, Difference, Stack, StackError, Step, Survey
+from swarmpy.plan.stack.model import (
+    NAMESPACE_LABEL,
+    Bind,
+    Difference,
+    OptionalKeys,
+    Stack,
+    StackError,
+    Step,
+    Survey,
+)
 from swarmpy.plan.stack.planner import plan
 
-__all__ = ["NAMESPACE_LABEL", "Bind", "Difference", "Stack", "StackError", "Step", "Survey", "plan"]
+__all__ = [
+    "NAMESPACE_LABEL",
+    "Bind",
+    "Difference",
+    "OptionalKeys",
+    "Stack",
+    "StackError",
+    "Step",
+    "Survey",
+    "plan",
+]

@@ -22,7 +22,7 @@ from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import features
 from swarmpy.plan.agent.tasks.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import constraints, filters
-from swarmpy.plan.stack.model import Bind, StackError, Survey
+from swarmpy.plan.stack.model import Bind, OptionalKeys, StackError, Survey
 from swarmpy.plan.volumes import affinity
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes
 from swarmpy.state.snapshot import ClusterState
@@ -85,7 +85,9 @@ class ServiceBinds:
         binds: Mapping[str, Bind],
         survey: Survey,
         homes: dict[str, str],
+        optional: OptionalKeys,
     ) -> None:
+        self._optional = optional
         self._state, self._binds, self._survey, self._homes = state, binds, survey, homes
         self._own = spec.task_template.placement.constraints
         self._per_node = spec.mode.api_name.startswith("global")
@@ -264,7 +266,7 @@ class ServiceBinds:
 
     # ------------------------------------------------------------ the nodes for all sources
 
-    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, str]:
+    def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, str]:
         """Return a sort key: a node that can run the service, runs it now, or serves the client is first."""
         node = self._state.nodes[node_id]
         fits = filters.supports_platform(self.spec.task_template.placement.platforms, node.description)
@@ -273,6 +275,7 @@ class ServiceBinds:
             not fits,
             not current,
             not filters.is_ready(node),
+            not self._optional.is_native(node.description.architecture),
             node_id != self._survey.local_node,
             node.hostname,
         )

@@ -18,7 +18,7 @@ from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.stack.bind_placement import Placement, ServiceBinds, checked_mounts, may_hold_data
-from swarmpy.plan.stack.model import NAMESPACE_LABEL, Bind, File, FileKind, Stack, Step, Survey
+from swarmpy.plan.stack.model import NAMESPACE_LABEL, Bind, File, FileKind, OptionalKeys, Stack, Step, Survey
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -49,7 +49,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     survey, homes = replace(survey, sources=sources), dict[str, str]()
     texts = {service_view(text).name: text for text, _ in stack.services}
     services = [
-        ServiceBinds(state, view, stack.binds, survey, homes)
+        ServiceBinds(state, view, stack.binds, survey, homes, stack.optional.get(view.name, OptionalKeys()))
         for view in map(service_view, texts.values())
         if any(mount.type == "bind" for mount in view.task_template.container.mounts)
     ]

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
 from swarmpy.model import commands as c
+from swarmpy.model import platforms
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import Kind
+from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
+from swarmpy.model.limits import MAX_ALIASES
 from swarmpy.model.objects import User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
@@ -39,6 +43,27 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     mode: UInt32 = 0o444
 
 
+class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A further name of a service, on the network with this name."""
+
+    name: str
+    network: str
+
+
+class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """What a file asks for beside a service's spec. It applies where it can; see optional.py."""
+
+    start_after: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
+    aliases: Annotated[tuple[Alias, ...], msgspec.Meta(max_length=MAX_ALIASES)] = ()
+    platform: str = ""
+    route_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    """The port of the routes that name none."""
+
+    def is_native(self, architecture: str) -> bool:
+        """Return whether `platform` is that of a node with this architecture."""
+        return platforms.architecture(architecture) == platforms.split(self.platform)[1]
+
+
 @dataclass(frozen=True, slots=True)
 class Stack:
     """The specs of a stack's objects. Services refer to networks, secrets and configs by name."""
@@ -55,6 +80,10 @@ class Stack:
     """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
     binds: Mapping[str, Bind] = field(default_factory=dict)
     """By source."""
+    optional: Mapping[str, OptionalKeys] = field(default_factory=dict)
+    """By service name."""
+    known_keys: frozenset[str] = frozenset()
+    """The `optional_key_ids` of the last deployment."""
     exact_files: bool = False
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
     user: User | None = None
@@ -124,3 +153,18 @@ def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:
     """Return a stack's objects of one kind, sorted by name. Old revisions are left out."""
     latest = (state.named(kind, name) for name in sorted({item.name for item in state.table(kind)}))
     return [item for item in latest if item and item.view.labels.get(NAMESPACE_LABEL) == namespace]
+
+
+def key_id(service: str, value: str = "") -> str:
+    """Return the short form in which a release records a service, or one of its names or platforms."""
+    return hashlib.sha256(f"{service} {value}".encode(errors="replace")).hexdigest()[:12]
+
+
+def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
+    """Return what a release records of the optional keys, so that the next can tell which are new."""
+    found = {
+        key_id(service, value)
+        for service, keys in optional.items()
+        for value in ("", keys.platform, *(alias.name for alias in keys.aliases))
+    }
+    return tuple(sorted(found))

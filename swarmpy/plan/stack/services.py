@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from swarmpy.model import commands as c
@@ -21,6 +22,7 @@ from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
+from swarmpy.plan.stack import optional
 from swarmpy.plan.stack.bind_placement import Placement, checked_mounts, is_node_constraint
 from swarmpy.plan.stack.diff import differences
 from swarmpy.plan.stack.draft import Draft
@@ -46,6 +48,7 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
     pending = set(specs)
     while pending:  # a rejected service is tried again: it may need a port that a later one releases
         ready = [name for name in specs if name in pending and pending.isdisjoint(graph[name])]
+        ready.sort(key=lambda name: not _waits_to_start(draft, name))
         errors: list[StackError] = []
         for name in ready:
             try:
@@ -61,6 +64,12 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
             pending.add(holder)  # again, if its update is held and so has kept the ports
         draft.stage += 1
     draft.withdraw_warnings(set(map(separate_copies, shared_by(draft.state.services))))
+
+
+def _waits_to_start(draft: Draft, name: str) -> bool:
+    """Such a service is stored first, so that the tasks of those that it waits for know that it does."""
+    keys = draft.stack.optional.get(name)
+    return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
 
 
 def _published(port: Port) -> tuple[str, int]:
@@ -94,9 +103,10 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
         _resolve_files(draft, name, spec)
     _check_references(draft, service_view(compact_json(spec)))
     if (old := draft.find_owned(SERVICE, name)) is not None:
-        _update(draft, old.requested, spec, auth, placement)
+        submit = partial(_update, draft, old.requested, auth=auth, placement=placement)
     else:
-        _create(draft, spec, auth, draft.replaced.get(name))
+        submit = partial(_create, draft, auth=auth, replaced=draft.replaced.get(name))
+    optional.deploy(draft, spec, old and old.requested, submit)
     stored = draft.state.services[draft.steps[-1].id]
     draft.amend(remaining=tuple(_remaining(draft, stored, service_view(text))))
     if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:

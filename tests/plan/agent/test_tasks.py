@@ -356,6 +356,27 @@ def test_a_task_never_runs_without_listening_on_its_routes_port(route, listening
     assert [type(action) for action in actions] == kinds[outcome]
 
 
+@pytest.mark.parametrize(
+    ("exposed", "listening", "elapsed", "health", "waits"),
+    [
+        ((3306, 33060), set(), 29.0, "", True),
+        ((3306, 33060), {3306}, 1.0, "", False),
+        ((3306,), set(), 30.0, "", False),
+        ((3306,), set(), 1.0, "healthy", False),
+        ((), set(), 0.0, "", False),
+    ],
+)
+def test_an_awaited_task_runs_once_an_exposed_port_is_open(
+    exposed, listening, elapsed, health, waits
+) -> None:
+    task = local(TaskState.STARTING)
+    awaited = msgspec.structs.replace(task, assigned=msgspec.structs.replace(task.assigned, awaited=True))
+    sockets = readiness.SocketState(frozenset(listening), elapsed)
+    one = container("running", pid=9, sockets=sockets, exposed_ports=exposed, health=health)
+    assert [type(action) for action in decide(awaited, one)] == [readiness.AwaitPorts if waits else n.Report]
+    assert [type(action) for action in decide(task, one)] == [n.Report]
+
+
 def test_invalid_wait_label_uses_default() -> None:
     """Managers reject it, but those of another version may not."""
     assert [readiness.wait_timeout({readiness.LABEL: text}) for text in ("ten", "-1s", "2h", "")] == [

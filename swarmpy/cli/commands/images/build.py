@@ -37,7 +37,7 @@ _BUILDKIT_SYNTAX = re.compile(
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 _STEP_IMAGE = re.compile(r"^ ---> ([0-9a-f]{12})$")
 BUILDX_ADVICE = "install the docker CLI with its buildx plugin on this host"
-_EMULATION_HINT = (
+EMULATION_HINT = (
     "RUN needs emulation for another architecture: install qemu-user-static where the Engine runs, or "
     "cross-compile in a stage with FROM --platform=$BUILDPLATFORM.\n"
 )
@@ -94,7 +94,7 @@ def build_all(client: Client, builds: Sequence[Build], *, quiet: bool, record: b
         except (CommandError, OSError, ValueError) as error:
             for line in tail if quiet else ():
                 warn(line)
-            hint = _EMULATION_HINT if any("exec format error" in line for line in tail) else ""
+            hint = EMULATION_HINT if any("exec format error" in line for line in tail) else ""
             raise CommandError(
                 f"{build.where}: cannot build {build.title}: {error}\n{hint}Nothing was changed."
             ) from None

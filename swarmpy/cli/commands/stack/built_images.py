@@ -8,10 +8,13 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli.commands.images.handlers import IMAGES, platforms_of, push_image, require_platforms
 from swarmpy.cli.commands.service import image_registry
+from swarmpy.cli.commands.stack.handlers import list_stack_objects
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.compose import build as sections
+from swarmpy.compose.equivalents import dig
+from swarmpy.compose.scope import Scope
 from swarmpy.model import platforms
 
 PUSHED_LABEL = "io.swarmpy.image"
@@ -28,7 +31,7 @@ Pins = dict[str, tuple[str, Any]]
 def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> Built:
     """Build the stack's images on the Engine of `engine_for`, and return their names. Raises CommandError."""
     from swarmpy.cli.commands.images import build_plan
-    from swarmpy.cli.commands.images.build import build_all
+    from swarmpy.cli.commands.images.build import EMULATION_HINT, build_all
     from swarmpy.cli.commands.images.own_engine import engine_for
 
     try:
@@ -43,12 +46,20 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
         warn("Warning: --build has no effect: no service has a `build` section")
         return {}
     engine, native = engine_for(client), ""
+    chosen = _with_service_platforms(client, project, name, builds)
     if engine is not client and (target := _platform(client)) != _platform(engine):  # as if built there
         builds = [item if item.platforms else replace(item, platforms=(target,)) for item in builds]
     if any(map(build_plan.sources, builds)):
         require_platforms(client)
         native = _platform(engine)
-    build_all(engine, build_plan.plan(builds, native), quiet=quiet, record=engine is client)
+    wanted = [chosen.get(item.image, item) for item in builds]
+    try:
+        build_all(engine, build_plan.plan(wanted, native), quiet=quiet, record=engine is client)
+    except CommandError as error:
+        if wanted == builds or EMULATION_HINT not in error.message:
+            raise
+        warn(f"Warning: building again without `platform`. {EMULATION_HINT.strip()}")
+        build_all(engine, build_plan.plan(builds, native), quiet=quiet, record=engine is client)
     services = project.model["services"].values()
     used = {image_registry.with_default_tag(service.get("image", "")) for service in services}
     return {
@@ -57,6 +68,35 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
         for index, tag in enumerate(map(image_registry.with_default_tag, (item.image, *item.tags)))
         if index == 0 or tag in used
     }
+
+
+def _with_service_platforms(
+    client: Client, project: compose.Project, name: str, builds: list[sections.Build]
+) -> dict[str, sections.Build]:
+    """Return, by image, the builds that take their platform from the `platform` of their services.
+
+    Some node must have it. A deployed service keeps its architecture, as another could part it from its data.
+    """
+    scope, chosen = Scope(project.model, name), {}
+    for item in (item for item in builds if not item.platforms):
+        users = {
+            scope.service_name(key): service.get("platform", "")
+            for key, service in project.model["services"].items()
+            if sections.image_name(key, service, name) == item.image
+        }
+        if len(wanted := set(users.values()) - {""}) != 1:
+            continue
+        specs = (one["Spec"] for one in list_stack_objects(client, name, "/services"))
+        offers = [dig(spec, "TaskTemplate.Placement.Platforms") for spec in specs if spec["Name"] in users]
+        offers.append([dig(node, "Description.Platform") or {} for node in client.get("/nodes")])
+        architecture = platforms.split(min(wanted))[1]
+        if all(_has_architecture(offer, architecture) for offer in offers if offer):
+            chosen[item.image] = replace(item, platforms=tuple(wanted))
+    return chosen
+
+
+def _has_architecture(listed: list[dict[str, str]], architecture: str) -> bool:
+    return any(platforms.architecture(one.get("Architecture", "")) == architecture for one in listed)
 
 
 def _platform(client: Client) -> str:

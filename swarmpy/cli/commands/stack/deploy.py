@@ -275,6 +275,7 @@ def _request(
             if kind != "network" or is_external(definition)
         ],
         "Binds": binds.describe(project),
+        "Optional": stack.optional,
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
         "Variables": names_in_effect(project),
@@ -310,6 +311,11 @@ def _send_deploy(
             raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")
         if request["Binds"] or request["PruneFiles"]:
             warn("Warning: a daemon before 0.3.0 checks no bind sources, and prunes only services")
+    if any(stack.optional.values()) and "optional" not in reply:
+        warn(
+            "Warning: a daemon before 0.4.0 ignores container_name, links, platform and a list under "
+            "depends_on, and takes no route's port from ports or expose"
+        )
     return [*reply["steps"], *reply.get("leftovers", ())], reply.get("release")
 
 

@@ -4,7 +4,8 @@ Such a task would otherwise get traffic as soon as its process exists, and conne
 it listens. A task that has routes or publishes TCP ports therefore stays in STARTING until every target port
 has a listener in its network namespace. After a timeout it becomes RUNNING regardless, as it would in Docker,
 unless a route's port is closed: such a task fails, so that it never replaces one that serves. A routed
-task must then also answer; see `answers`.
+task must then also answer; see `answers`. A task that another service waits for also gets time to open a
+port that its image exposes, as a database does only after it has initialized.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ DEFAULT_WAIT = 10.0
 """The timeout in seconds for services without the label."""
 ROUTE_WAIT = 300.0
 """The same while a route's port is closed. It is long because the task then fails."""
+AWAITED_WAIT = 30.0
+"""The same while another service waits for the task, and it has opened no port."""
 MAX_WAIT = 3600.0
 CLOCK_TOLERANCE = 0.01
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
@@ -60,6 +63,8 @@ class AwaitPorts:
     pid: int
     ports: frozenset[int]
     timeout: float
+    needs_all: bool = True
+    """If false, one of the ports is enough."""
 
 
 def parse_wait(text: str) -> float | None:
@@ -143,6 +148,8 @@ def route_error(assigned: AssignedTask, one: StartedContainer) -> str:
 
 def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | str:
     """Return the ports to wait for, a warning if the wait timed out, or "" if the container is ready."""
+    if first := _await_first_port(assigned, one):
+        return first
     closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
     if not closed:
         return ""
@@ -152,6 +159,17 @@ def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | s
         if remaining
         else _timeout_message(assigned, closed)
     )
+
+
+def _await_first_port(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | None:
+    if not assigned.awaited or assigned.job or one.health or one.sockets.unreadable:
+        return None
+    ports = _task_ports(assigned, one.exposed_ports) or frozenset(one.exposed_ports)
+    timeout = parse_wait(assigned.service_labels.get(LABEL, ""))
+    remaining = (AWAITED_WAIT if timeout is None else timeout) - one.sockets.elapsed
+    if not ports or ports & one.sockets.ports or remaining <= CLOCK_TOLERANCE:
+        return None
+    return AwaitPorts(assigned.id, one.id, one.pid, ports, remaining, needs_all=False)
 
 
 def describe_wait(assigned: AssignedTask, one: StartedContainer) -> str:

@@ -1,0 +1,300 @@
+"""The Compose keys that 0.3.0 ignored, from the file to the running tasks."""
+
+import json
+import random
+
+import msgspec
+import pytest
+
+from swarmpy import compose
+from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model import commands as c
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import User
+from swarmpy.plan import stack
+from swarmpy.plan.dependencies.release import hold_status
+from swarmpy.plan.stack.model import optional_key_ids
+from swarmpy.state.changes import Put
+from tests.plan.stack.harness import StackHarness, node, service
+
+DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("s",))
+SHARED = {"networks": {"proxy": {"external": True}}}
+
+
+class Stage(StackHarness):
+    def __init__(self, folder, *nodes):
+        super().__init__(*nodes)
+        self.file, self.known = folder / "compose.json", frozenset()
+
+    def up(self, services, *, old=False, settle=True, user=None, **document):
+        """Deploy the file, as 0.3.0 did if `old`. Return what the user reads."""
+        services = {name: {"image": "app:1"} | body for name, body in services.items()}
+        self.file.write_text(json.dumps({"services": services} | document))
+        loaded = compose.convert(compose.load([str(self.file)], environ={}), "s")
+        optional = {} if old else msgspec.convert(loaded.optional, dict[str, stack.OptionalKeys])
+        specs = tuple((json.dumps(spec), "") for spec in loaded.services)
+        networks = tuple(map(json.dumps, loaded.networks))
+        wanted = stack.Stack("s", networks, (), specs, optional=optional, known_keys=self.known, user=user)
+        self.last = self.steps(wanted)
+        for step in (step for step in self.last if step.command):
+            self.submit(step.command)
+        self.known = frozenset(optional_key_ids(optional))
+        if settle:
+            self.settle()
+        return "\n".join(
+            [*loaded.warnings, *(text for one in self.last for text in one.warnings + one.notes)]
+        )
+
+    def named(self, key):
+        return self.state.service_named(f"s_{key}")
+
+    def aliases(self, key):
+        networks = self.named(key).view.task_template.networks
+        return {self.state.networks[one.target].name: list(one.aliases) for one in networks}
+
+    def expose(self, key, *ports):
+        for task in self.running(self.named(key).id):
+            status = msgspec.structs.replace(task.status, exposed_ports=ports)
+            self.put(Put(msgspec.structs.replace(task, status=status)))
+
+
+@pytest.fixture
+def stage(tmp_path):
+    return Stage(tmp_path)
+
+
+@pytest.fixture
+def mixed(tmp_path):
+    return Stage(tmp_path, node("m1"), node("w1", architecture="aarch64"))
+
+
+# ---------------------------------------------------------------- start order
+
+
+@pytest.mark.parametrize("key", ["depends_on", "links"])
+def test_first_start_waits_until_the_other_runs(stage, key):
+    assert stage.up({"db": {}, "web": {key: ["db"]}}, settle=False) == ""
+    assert [step.name for step in stage.last[1:]] == ["s_web", "s_db"]
+    [task] = stage.tasks()
+    assert build_assignment(task, stage.named("db"), stage.state).awaited
+    stage.advance(120)  # a pull
+    stage.report(task, TaskState.STARTING)
+    assert hold_status(stage.now, stage.state, stage.named("web")).reason == "waiting for s_db to start"
+    stage.report(task, TaskState.RUNNING)
+    assert stage.tasks(stage.named("web").id)
+
+
+def test_update_does_not_wait(stage):
+    stage.up({"db": {}, "web": {"depends_on": ["db"]}})
+    changed = {"image": "app:2"}
+    stage.up({"db": changed, "web": changed | {"depends_on": ["db"]}}, settle=False)
+    assert stage.named("web").held is None
+
+
+@pytest.mark.parametrize(
+    ("db", "reported", "seconds"),
+    [
+        ({"deploy": {"placement": {"constraints": ["node.hostname==absent"]}}}, None, 30),
+        ({}, TaskState.STARTING, 60),
+        ({}, TaskState.PREPARING, 600),
+        ({}, TaskState.REJECTED, 0),
+        ({"deploy": {"labels": {"io.swarmpy.depends-on": "absent"}}}, None, 0),
+    ],
+)
+def test_no_wait_lasts_for_ever(stage, db, reported, seconds):
+    stage.up({"db": db, "web": {"depends_on": ["db"]}}, settle=False)
+    if reported:
+        stage.report(stage.tasks()[0], reported)
+    if seconds:
+        assert stage.advance(seconds - 1).wake_at <= stage.now + 10**9
+        assert stage.named("web").held
+    stage.advance(1)
+    assert stage.tasks(stage.named("web").id)
+
+
+def test_cycle_in_labels_holds_nothing(stage):
+    stage.up(
+        {"db": {"deploy": {"labels": {"io.swarmpy.start-after": "s_web"}}}, "web": {"links": ["db"]}},
+        settle=False,
+    )
+    stage.run_agents()
+    assert stage.nodes_of("s_db")
+    assert stage.nodes_of("s_web")
+
+
+@pytest.mark.parametrize(
+    ("db", "reason"),
+    [
+        ({"depends_on": ["web"]}, "that would be a cycle (web -> db -> web)"),
+        ({"depends_on": {"web": {"condition": "service_started"}}}, "that would be a cycle"),
+        ({"scale": 0}, "it has no replicas"),
+        ({"profiles": ["debug"]}, "its profile is not selected"),
+        (
+            {"deploy": {"mode": "replicated-job", "labels": {"io.swarmpy.schedule": "@daily"}}},
+            "it is a sched",
+        ),
+    ],
+)
+def test_impossible_order_is_skipped(stage, db, reason):
+    assert f'"web" does not wait for "db": {reason}' in stage.up({"db": db, "web": {"depends_on": ["db"]}})
+    assert stage.nodes_of("s_web")
+
+
+# ---------------------------------------------------------------- names
+
+
+def test_names_go_to_the_networks_on_which_they_are_used(stage):
+    db = {"container_name": "shop-db", "networks": ["back", "admin"]}
+    web = {"links": ["db:database", "db"], "networks": ["back"], "container_name": "web"}
+    assert stage.up({"db": db, "web": web}, networks={"back": {}, "admin": {}}) == ""
+    assert stage.aliases("db") == {"s_admin": ["db", "shop-db"], "s_back": ["db", "database", "shop-db"]}
+    assert stage.aliases("web") == {"s_back": ["web"]}
+
+
+@pytest.mark.parametrize("claim", [{"container_name": "DB"}, {"links": ["cache:db"]}])
+def test_name_of_another_service_is_not_taken(stage, claim):
+    assert 'also names service "db"' in stage.up({"db": {}, "cache": {}, "web": claim})
+    assert [stage.aliases(key) for key in ("cache", "web")] == [
+        {"s_default": [key]} for key in ("cache", "web")
+    ]
+
+
+def test_link_in_another_profile_names_its_target_already(stage):
+    stage.up({"db": {}, "tool": {"links": ["db:database"], "profiles": ["debug"]}})
+    assert stage.aliases("db") == {"s_default": ["db", "database"]}
+
+
+@pytest.mark.parametrize(
+    ("name", "user", "reason"),
+    [("taken", None, "already finds something else"), ("a.test", DEPLOYER, "needs the grant alias=a.test")],
+)
+def test_name_that_would_divert_a_neighbour_is_skipped_on_that_network(stage, name, user, reason):
+    stage.create_network("proxy")
+    other = {"ContainerSpec": {"Image": "i"}, "Networks": [{"Target": "proxy", "Aliases": ["taken"]}]}
+    stage.submit(c.CreateService(id="other", spec=json.dumps({"Name": "other", "TaskTemplate": other})))
+    stage.submit(c.CreateUser(user=DEPLOYER))
+    stage.submit(c.UpdateGrants(stack="s", add=("network=proxy",)))
+    services = {"web": {"container_name": name, "networks": ["default", "proxy"]}}
+    assert reason in stage.up(services, user=user, **SHARED)
+    assert stage.aliases("web") == {"proxy": ["web"], "s_default": ["web", name]}
+
+
+# ---------------------------------------------------------------- platform
+
+
+def test_platform_limits_placement(mixed):
+    assert mixed.up({"web": {"platform": "linux/arm64/v8", "scale": 3}}) == ""
+    assert mixed.nodes_of("s_web") == ["w1"] * 3
+
+
+def test_platform_chooses_the_node_of_a_new_directory(mixed):
+    mounts = [{"Type": "bind", "Source": "/x", "Target": "/x"}]
+    optional = {"db": stack.OptionalKeys(platform="linux/arm64")}
+    mixed.deploy(service("db", mounts=mounts), binds={"/x": stack.Bind(create=True)}, optional=optional)
+    assert mixed.nodes_of("db") == ["w1"]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"platform": "linux/s390x"},
+        {"platform": "linux/arm64", "deploy": {"placement": {"constraints": ["node.role==manager"]}}},
+        {"platform": "linux/arm64", "deploy": {"replicas": 2, "placement": {"max_replicas_per_node": 1}}},
+    ],
+)
+def test_platform_without_enough_nodes_is_skipped(mixed, body):
+    assert f"platform {body['platform']} is skipped" in mixed.up({"web": body})
+    assert len(mixed.nodes_of("s_web")) == mixed.named("web").view.replicas
+
+
+def test_platform_does_not_part_a_service_from_its_volume(mixed):
+    db = {"volumes": ["data:/data"], "deploy": {"labels": {"io.swarmpy.volume-affinity": "required"}}}
+    mixed.up({"db": db}, volumes={"data": {}})
+    [home] = mixed.nodes_of("s_db")
+    db |= {"image": "app:2", "platform": "arm64" if home == "m1" else "amd64"}
+    assert f"its data is on node {home}" in mixed.up({"db": db}, volumes={"data": {}})
+    assert mixed.nodes_of("s_db") == [home]
+
+
+# ---------------------------------------------------------------- routes
+
+
+@pytest.mark.parametrize(
+    ("body", "port"),
+    [
+        ({"ports": ["8080:8000", "53:53/udp"]}, 8000),
+        ({"expose": [8000, "53/udp"]}, 8000),
+        ({"ports": ["8000"], "expose": ["8000/tcp"]}, 8000),
+        ({"ports": ["9229:9229"], "expose": [8000]}, 0),
+        ({"expose": ["8000-8001"]}, 0),
+    ],
+)
+def test_route_takes_the_only_port(stage, body, port):
+    stage.up({"web": body | {"x-routes": ["a.test", "b.test,port=81", "c.test,redirect=a.test"]}})
+    assert [route.port for route in stage.named("web").view.routes] == [port, 81, 0]
+
+
+def test_route_that_serves_on_the_images_port_stays_there(stage):
+    web = {"x-routes": "a.test", "expose": [9090]}
+    stage.up({"web": web}, old=True)
+    stage.expose("web", 80)
+    assert "it is served on the image's port 80" in stage.up({"web": web | {"image": "app:2"}})
+    assert stage.named("web").view.routes[0].port == 0
+
+
+def test_published_port_of_the_proxy_is_to_be_removed(stage):
+    with pytest.raises(stack.StackError, match=r"remove it from `ports`.*route has port=8000"):
+        stage.up({"web": {"x-routes": "a.test", "ports": ["80:8000"]}})
+
+
+# ---------------------------------------------------------------- files that 0.3.0 deployed
+
+
+def test_keys_apply_at_the_next_change_that_replaces_tasks(stage):
+    db = {"container_name": "pg"}
+    stage.up({"db": db}, old=True)
+    assert "also applies the name pg" in stage.up({"db": db})
+    [task] = stage.running(stage.named("db").id)
+    stage.up({"db": db | {"scale": 2}})
+    assert task in stage.running(task.service_id)
+    stage.up({"db": db | {"image": "app:2"}})
+    assert stage.aliases("db") == {"s_default": ["db", "pg"]}
+
+
+def test_key_that_the_file_has_gained_applies_at_once(stage):
+    stage.up({"db": {}})
+    stage.up({"db": {"container_name": "pg"}})
+    assert stage.aliases("db") == {"s_default": ["db", "pg"]}
+
+
+def random_services(rng):
+    names = ["a", "b", "c", "d"]
+
+    def body(name):
+        keys = {
+            "depends_on": rng.sample([*names, "absent"], 2),
+            "links": [f"{rng.choice(names)}:{rng.choice([*names, 'x', 'y.test'])}"],
+            "container_name": rng.choice([*names, f"my-{name}", "x", "no name"]),
+            "platform": rng.choice(["amd64", "arm64", "linux/s390x", "windows/amd64"]),
+            "expose": [8000],
+        }
+        kind = rng.choice([{}, {"scale": 0}, {"x-routes": f"{name}.test"}, {"deploy": {"mode": "global"}}])
+        return dict(rng.sample(sorted(keys.items()), 4)) | rng.choice(
+            [kind, {"deploy": {"mode": "global-job"}}]
+        )
+
+    return {name: body(name) for name in names}
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_no_file_is_refused_held_or_restarted(mixed, seed):
+    services = random_services(random.Random(seed))
+    for round_number, old in enumerate([True, False] if seed % 2 else [False]):
+        changed = {name: body | {"image": f"app:{round_number}"} for name, body in services.items()}
+        mixed.up(changed, old=old)
+        for item in mixed.state.services:
+            assert item.held is None
+            assert mixed.running(item.id) or not item.view.replicas
+        for _ in range(2):
+            mixed.up(changed, settle=False)
+            assert {step.action for step in mixed.last} == {"keep"}
