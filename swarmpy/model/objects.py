@@ -614,6 +614,8 @@ class TrafficCheck(StrictStruct, frozen=True, kw_only=True):
     """Why the update is suspected, or how it has worsened."""
     release: int = 0
     """The number of the stack's release that made the update."""
+    base_version: int = 0
+    """The service's version since which only this has changed, if it is the service's last change."""
 
 
 class AllocatedPort(Port, frozen=True, forbid_unknown_fields=True):
@@ -698,6 +700,16 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
         if check is None or update is None or (check.state, update.state) != ("judging", "updating"):
             return False
         return (check.spec_version, check.started_at) == (self.spec_version, update.started_at)
+
+    @property
+    def unjudged_version(self) -> int:
+        """Its version before the latest verdicts, which change nothing that clients send."""
+        check = self.traffic_check
+        is_last = check is not None and (check.since, check.spec_version) == (
+            self.updated_at,
+            self.spec_version,
+        )
+        return check.base_version if check and is_last else self.version
 
     @property
     def awaits_start(self) -> bool:

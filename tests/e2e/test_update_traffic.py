@@ -46,9 +46,7 @@ def clients(cluster: Cluster) -> Iterator[None]:
 
 def test_a_version_that_hangs_fails_and_long_polls_fail_none(cluster: Cluster) -> None:
     def update(*options: str) -> str:
-        done = cluster.swarmpy("service", "update", *options, "shop", check=False, seconds=150)
-        print(done.stdout, done.stderr)
-        return done.stderr
+        return cluster.swarmpy("service", "update", *options, "shop", check=False, seconds=150).stderr
 
     def serves(version: int) -> bool:
         return get(cluster, "m1", "/?second").startswith(f"version={version}")

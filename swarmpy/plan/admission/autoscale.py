@@ -67,11 +67,12 @@ def is_in_sequence(service: Service, version: int, spec: ServiceSpec) -> bool:
     """Return whether `spec`, based on `version`, overwrites no change that its sender has not seen.
 
     The autoscaler's changes do not count while the spec keeps autoscaling on, because they are preserved.
-    Nor does the progress of a canary.
+    Nor does the progress of a canary, or a verdict on an update's requests.
     """
     base = service.autoscale.base_version if service.autoscale and policy_of(spec) else 0
     progress = service.active_canary.base_version if service.active_canary else 0
-    return min(base or service.version, progress or service.version) <= version <= service.version
+    oldest = min(base or service.version, progress or service.version, service.unjudged_version)
+    return oldest <= version <= service.version
 
 
 def check_not_scaling(service: Service, updated: Service, command: UpdateService) -> None:

@@ -19,7 +19,7 @@ def admit(now: int, state: ClusterState, command: JudgeUpdate) -> tuple[list[Cha
     update = service.update
     if update is not None and update.started_at != check.started_at:
         raise OutOfSequence
-    judged = replace(service, traffic_check=replace(check, since=now))
+    judged = replace(service, traffic_check=replace(check, since=now, base_version=service.unjudged_version))
     if not command.failed:
         return [Put(judged, f"traffic check {check.state}")], Result(id=service.id)
     if update is None or update.state != UPDATING:

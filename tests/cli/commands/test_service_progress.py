@@ -88,6 +88,20 @@ def test_update_status_ends_wait_like_docker(status: dict[str, str], daemon: Fak
     assert shown[1] == shown[0]
 
 
+def test_the_wait_outlasts_the_monitor_period_while_requests_are_judged(
+    daemon: FakeDaemon, monkeypatch
+) -> None:
+    spec = {"Name": "a", "TaskTemplate": {}, "Mode": {"Replicated": {"Replicas": 1}}}
+    daemon.cluster.services[daemon.cluster.create(spec)["ID"]]["UpdateStatus"] = {"State": "updating"}
+    status = {"update": {"state": "updating", "judging": "3 of 9 requests failed"}}
+    monkeypatch.setattr("swarmpy.cli.commands.service.progress.read_status", lambda *_: status)
+    stream, clock = io.StringIO(), iter(range(1000))
+    watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
+    client = Client(daemon.host)
+    assert not any(watch.poll(client) for _ in range(20))
+    assert stream.getvalue().endswith("to rule out chance: 3 of 9 requests failed\n")
+
+
 def test_update_completed_between_polls_is_still_verified(daemon: FakeDaemon) -> None:
     """Without its own monitor period, an update completes when its last task runs, but the CLI must still
     verify it.

@@ -14,6 +14,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan import stack
+from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.traffic import error_problems
 from swarmpy.plan.releases import history, rollback
@@ -313,6 +314,18 @@ def test_a_verdict_on_an_earlier_update_is_refused():
     h.begin(web(3))
     with pytest.raises(OutOfSequence):
         h.submit(late)
+
+
+def test_a_verdict_puts_no_client_out_of_sequence_but_its_rollback_does():
+    h = Site()
+    h.begin(web("500"))
+    stale = c.UpdateService(service=h.web.id, version=h.web.version, spec=web(3)[0])
+    h.run(3)
+    assert h.web.version > stale.version
+    assert admit(h.now, h.state, stale, {})[0]
+    h.finish()
+    with pytest.raises(OutOfSequence):
+        admit(h.now, h.state, stale, {})
 
 
 def test_nothing_is_stored_while_a_manager_could_not_read_it():
