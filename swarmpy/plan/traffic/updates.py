@@ -113,9 +113,10 @@ class UpdateJudge:
         if not self._is_final:
             self._revise_baseline(previous, check.started_at, tasks)
             self._is_final = complete and (excused or not is_updating(service))
-        self._before = self._before._replace(waiting=max(self._before.waiting, _sum(previous, tasks).waiting))
+        old_waiting = _sum(previous, tasks).waiting
+        self._before = self._before._replace(waiting=max(self._before.waiting, old_waiting))
         new = [task for task in state.tasks_of(service.id) if _is_new(service, task) and task.id in tasks]
-        self._add_sample(now, new, tasks, excused=excused)
+        self._add_sample(now, new, tasks, old_waiting, excused=excused)
         failures = self._before.failures
         check = replace(check, requests=failures.total, failures=failures.hits, waiting=self._before.waiting)
         if is_updating(service):
@@ -142,9 +143,11 @@ class UpdateJudge:
         self._before = self._before._replace(failures=failures)
 
     def _add_sample(
-        self, now: int, new: list[Task], tasks: Mapping[str, TaskTraffic], *, excused: bool
+        self, now: int, new: list[Task], tasks: Mapping[str, TaskTraffic], old_waiting: int, *, excused: bool
     ) -> None:
-        sample, settled = TaskTraffic(), Outcomes()
+        # Long polls that are still on the old tasks explain no waiting request of the new ones.
+        sample = TaskTraffic(waiting=old_waiting)
+        settled = Outcomes()
         for task in new:
             added = tasks[task.id].total.since(self._totals.get(task.id, Outcomes()))
             sample += TaskTraffic(added, tasks[task.id].waiting)
