@@ -21,6 +21,10 @@ _SEPARATOR = re.compile(r"(?:[ \t\r\n]+|#[^\n]*)*+")
 _strings = readers.sequence(string)
 
 
+class ShortMount(Section):
+    """A mount that was written in the short form."""
+
+
 def port(node: Node, path: str, context: Context) -> list[Any]:
     """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per port."""
     text = string(node, path, context)
@@ -58,7 +62,7 @@ def volume(node: Node, path: str, context: Context) -> Section | str:
     if len(parts) == 1:
         return Section(node.where, type="volume", target=text)
     kind = "bind" if text[0] in "./~" else "volume"
-    result = Section(node.where, type=kind, source=parts[0], target=parts[1])
+    result = ShortMount(node.where, type=kind, source=parts[0], target=parts[1])
     for option in parts[2].split(",") if len(parts) == 3 else ():
         if option in ("ro", "rw"):
             result["read_only"] = option == "ro"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +15,9 @@ import pytest
 
 from tests import postgres
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.test_redeploy import deploy as deploy_document
+from tests.e2e.test_redeploy import nodes_of, shell
+from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.timeout(900)]
 
@@ -36,6 +41,19 @@ NEWLY_APPLIED = """
     cpu_quota: 50000
     restart: "no"
 """
+NAMES = f"""
+x-idle: &idle
+  image: {BUSYBOX}
+  command: httpd -f
+  stop_signal: SIGKILL
+  deploy: {{update_config: {{monitor: 1s}}}}
+services:
+  db: {{<<: *idle, container_name: shop-db, expose: [80], platform: "linux/%s"}}
+  web: {{<<: *idle, container_name: shop-web, links: ["db:database"], depends_on: [db]}}
+"""
+LOOKUPS = (
+    "for name in db shop-db database shop-web absent; do nc -w 2 $name 80 </dev/null && echo $name; done; :"
+)
 PROBE = """
 grep -E ' /(tmp|run) ' /proc/mounts | sort; stat -c '%a %u' /tmp /run; touch /tmp/file
 grep -o attempts:4 /etc/resolv.conf; grep -E 'Groups|NoNewPrivs' /proc/self/status
@@ -148,3 +166,50 @@ def test_a_one_off_service_that_kept_restarting_ends(debian13_cluster: Cluster, 
     assert "--recreate" in cluster.swarmpy("stack", "deploy", "-c", str(file), "old", check=False).stderr
     done = cluster.swarmpy("stack", "deploy", "--recreate", "-c", str(file), "old", seconds=120)
     assert "old_once: 1/1 completed" in done.stdout
+
+
+@pytest.mark.full
+def test_missing_sources_are_created_or_awaited(debian13_cluster: Cluster, tmp_path: Path) -> None:
+    """Each node has its own /etc."""
+    cluster = debian13_cluster
+    made, late = (f"/etc/{tmp_path.name}-{name}" for name in ("made", "late"))
+    services = {
+        "app": shell("touch /config/entry", volumes=[f"{made}/config:/config"], tmpfs=["/tmp:size=1024M^"]),
+        "disks": shell("true", volumes=[f"{late}:/disks:ro"]),
+    }
+    done = deploy_document(cluster, tmp_path, {"services": services}, check=False)
+    assert "it is created empty on node m1" in done.stdout
+    assert 'option "size=1024M^" in services.app.tmpfs[0] is ignored' in done.stderr
+    assert (done.returncode, late in done.stderr.partition("service s_disks failed")[2]) == (1, True)
+    cluster.exec_on("m1", "test", "-f", f"{made}/config/entry")
+
+    cluster.exec_on("w2", "mkdir", late)
+    wait_until(lambda: nodes_of(cluster, "s_disks") == {"w2"}, 90, "the task finds its source")
+    before = [task_ids(cluster, name) for name in ("s_app", "s_disks")]
+    deploy_document(cluster, tmp_path, {"services": services})
+    assert [task_ids(cluster, name) for name in ("s_app", "s_disks")] == before
+    cluster.swarmpy("stack", "rm", "s")
+
+
+@pytest.mark.full
+def test_names_resolve_as_in_compose_from_the_next_change(debian13_cluster: Cluster, tmp_path: Path) -> None:
+    """The file is first deployed by the CLI of 0.3.0."""
+    cluster, file = debian13_cluster, tmp_path / "compose.yaml"
+    architecture = cluster.engine("version", "--format", "{{.Server.Arch}}", node="m1").stdout.strip()
+    file.write_text(NAMES % architecture)
+    deploy = ("stack", "deploy", "-c", str(file), "names")
+    old_cli = (*release.check_out(tmp_path / "old", "0.3.0"), sys.executable, "-m", "swarmpy")
+    subprocess.run([*old_cli, "-H", cluster.socket("m1", "SWARMPY_HOST"), *deploy], check=True, timeout=120)
+    before = task_ids(cluster, "names_db")
+
+    unchanged = cluster.swarmpy(*deploy)
+    assert ("up to date" in unchanged.stdout, unchanged.stderr) == (True, "")
+    assert "also applies the name database, the name shop-db, platform linux/" in unchanged.stdout
+    assert task_ids(cluster, "names_db") == before
+
+    file.write_text(file.read_text().replace("httpd -f", "httpd -f -v"))
+    assert "Warning" not in cluster.swarmpy(*deploy, seconds=120).stderr
+    found = cluster.swarmpy("exec", "names_web", "sh", "-c", LOOKUPS).stdout
+    with compose_up(cluster, file):
+        assert found == cluster.engine("exec", "shop-web", "sh", "-c", LOOKUPS, node="m1").stdout
+    assert found.split() == ["db", "shop-db", "database", "shop-web"]

@@ -50,8 +50,6 @@ def test_project_file_is_shipped_and_data_stays_on_its_node(cluster, tmp_path):
     }
 
     typo = {"web": shell("true", volumes=["./sight.conf:/site.conf:ro"])}
-    refused = deploy(cluster, folder, {"services": services | typo}, check=False)
-    assert "sight.conf exists on no node" in refused.stderr
     assert f"+ directory {folder}/cache" in deploy(cluster, folder, {"services": services}, "--plan").stdout
     assert not (folder / "cache").exists()
 
@@ -62,6 +60,9 @@ def test_project_file_is_shipped_and_data_stays_on_its_node(cluster, tmp_path):
     assert (folder / "cache/entry").exists()
     assert "Rejected" not in cluster.swarmpy("stack", "ps", "s").stdout
     assert "is up to date" in deploy(cluster, folder, {"services": services}).stdout
+
+    refused = deploy(cluster, folder, {"services": services | typo}, check=False)
+    assert "sight.conf exists on no node" in refused.stderr
 
     before = task_ids(cluster, "s_db", "s_cache")
     (folder / "site.conf").write_text("second\n")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Set
 from heapq import nsmallest
 from itertools import islice, takewhile
@@ -50,6 +51,8 @@ change each reconnecting node would otherwise rewrite thousands of tasks.
 FAILURE_STATES = (TaskState.FAILED, TaskState.REJECTED)
 MAX_FAILURES = 5
 FAILURE_WINDOW = 300 * SECOND
+MISSING_SOURCE = "bind source path does not exist"
+"""How the Engine rejects a task whose bind source its node lacks."""
 
 
 def plan(now: int, state: ClusterState) -> Plan:
@@ -276,13 +279,30 @@ class SchedulingPass:
         failed = self._node_set.failed_tasks(self.state, service_id)
         if not failed:  # common case
             return {}
-        counts: dict[str, int] = {}
         since = self.now - FAILURE_WINDOW
-        for task in failed:
-            if (task.status.state in FAILURE_STATES and task.state_since > since
-                    and task.spec_version == spec_version):  # fmt: skip
-                counts[task.node_id] = counts.get(task.node_id, 0) + 1
+        recent = [
+            task
+            for task in failed
+            if task.status.state in FAILURE_STATES
+            and task.state_since > since
+            and task.spec_version == spec_version
+        ]
+        last = max(recent, key=lambda task: (task.state_since, task.id), default=None)
+        if last is not None and MISSING_SOURCE in last.status.err:
+            return self._search_order(last)
+        counts = Counter(task.node_id for task in recent)
         return {node_id: count for node_id, count in counts.items() if count >= MAX_FAILURES}
+
+    def _search_order(self, rejected: Task) -> dict[str, int]:
+        """Rank the nodes in a circle after the one that lacked a bind source, so that each gets its turn
+        however short the task history is. Those on which the service runs come first.
+        """
+        tasks = self.state.tasks_of(rejected.service_id)
+        proven = {task.node_id for task in tasks if task.status.state == TaskState.RUNNING} - {
+            rejected.node_id
+        }
+        order = sorted(self._node_set.ranks.keys() - proven, key=lambda key: (key <= rejected.node_id, key))
+        return {node_id: turn for turn, node_id in enumerate(order, start=1)}
 
     # ---- pending reasons
 

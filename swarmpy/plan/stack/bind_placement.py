@@ -1,7 +1,8 @@
 """The nodes on which a service finds its bind sources, as a constraint on `node.id`.
 
 A writable source may be a database. A service with one replica is therefore pinned to the node that has the
-data, and the deployment is refused if it is unclear which node that is.
+data, and the deployment is refused if it is unclear which node that is. A source that no node has is
+created or awaited, unless that would take a running service down or part one from its data.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import NoReturn
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.labels.volumes import NONE
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
 from swarmpy.model.streams.bind_sources import Source
@@ -93,6 +94,8 @@ class ServiceBinds:
         self._per_node = spec.mode.api_name.startswith("global")
         self._single = not self._per_node and (spec.mode.job_counts[0] if spec.is_job else spec.replicas) <= 1
         self._warnings: list[str] = []
+        self._awaited: set[str] = set()
+        """The sources without which the service is deployed. Its tasks are rejected until a node has them."""
         self.spec, self.mounts = spec, checked_mounts(spec)
         self.old: Service | None = old.requested if (old := state.service_named(spec.name)) else None
         self.nodes = {node.id for node in state.nodes if constraints.node_matches(self._own, node)}
@@ -129,21 +132,22 @@ class ServiceBinds:
             kept = (text for text in self._old_constraints() if text not in self._own and self.mounts)
             return self._placement(tuple(filter(is_node_constraint, kept)))
         usable = {mount.source: self._usable(mount) for mount in sorted(self.mounts, key=self._holds_data)}
-        if not (allowed := self.nodes.intersection(*usable.values())):
-            places = "; ".join(f"{path} is on {self._names(keys)}" for path, keys in usable.items())
-            self._refuse(f"no node has all of its bind sources ({places}): copy them to one node")
-        data = [mount for mount in self.mounts if self._holds_data(mount)]
+        allowed = self.nodes.intersection(*usable.values()) or self._nodes_to_complete(usable)
+        present = [mount for mount in self.mounts if mount.source not in self._awaited]
+        data = [mount for mount in present if self._holds_data(mount)]
         missing = [mount for mount in self.mounts if not self._having(mount) and self._may_create(mount)]
         if pinned := bool(data and self._single) or bool(missing and not self._per_node):
             allowed = {min(allowed, key=self._preference)}
             for mount in (*data, *missing):
                 self._homes.setdefault(mount.source, *allowed)
         self._check_volumes(allowed)
+        for mount in (mount for mount in self.mounts if mount.source in self._awaited):
+            self._warn_of_wait(mount, allowed)
         created = sorted(
-            {(key, m.source) for key in allowed for m in self.mounts if self.source(key, m) == Source()}
+            {(key, m.source) for key in allowed for m in present if self.source(key, m) == Source()}
         )
         # A node that joins later is unlikely to have what only one node has now.
-        lone = len(allowed) == 1 and (pinned or any(map(self._is_local_to_project, self.mounts)))
+        lone = len(allowed) == 1 and (pinned or any(map(self._is_local_to_project, present)))
         if allowed == self.nodes and (not lone or self._names_one_node()):
             return self._placement((), created)
         paths = (
@@ -184,6 +188,9 @@ class ServiceBinds:
             mount.read_only and bind.has_content
         ):  # the Engine leaves empty directories where it missed a source
             having = {key for key in having if not self._known(key, mount).empty} or having
+        if not having and self._may_wait(mount, unchecked):
+            self._awaited.add(mount.source)
+            return self.nodes
         likely = not having or (not bind.project_path and having | unchecked == self.nodes)
         usable = having | {key for key in unchecked if likely or self.allowed_before(key, mount)}
         return usable or self._refuse_missing(mount)
@@ -195,6 +202,9 @@ class ServiceBinds:
         if kept := {key for key in before & self.nodes if self.source(key, mount) != Source()}:
             spare = {key for key in self._unchecked(mount) if self.allowed_before(key, mount)}
             return kept if self._single else kept | spare | (filled or self._having(mount))
+        if before & self.nodes and not (self._tasks or self._having(mount) or self._may_create(mount)):
+            self._awaited.add(path)  # it may never have started; if it has, it must not start elsewhere
+            return before & self.nodes
         if before & self.nodes or (not filled and any(not self._known(key, mount).empty for key in before)):
             self._refuse(
                 f"its data in {path} {'is gone from' if before & self.nodes else 'is on'} "
@@ -236,35 +246,63 @@ class ServiceBinds:
         return {task.node_id for task in (tasks[-1:] if self._single else tasks)}
 
     def _may_create(self, mount: Mount) -> bool:
-        """Return whether a missing source is created. Unless the file says so, only a new data directory in
-        the project is: Compose also makes a directory of a misspelled file, which helps nobody.
+        """Return whether a missing source is created. Unless the file says so, only a new data directory is:
+        Compose also makes a directory of a misspelled file, which helps nobody.
         """
         bind = self._bind(mount)
         if mount.bind_options and mount.bind_options.create_mountpoint:
             return True
         if bind.has_content or bind.create is not None:
             return bool(bind.create) and not bind.has_content
-        old_mounts = checked_mounts(self.old.view) if self.old else ()
-        moved = any(old.target == mount.target and old.source != mount.source for old in old_mounts)
-        return bool(bind.project_path) and not (
-            mount.read_only or moved or posixpath.splitext(mount.source)[1]
-        )
+        if mount.read_only or self._replaces_source(mount) or posixpath.splitext(mount.source)[1]:
+            return False
+        if bind.project_path:
+            return True
+        is_own = may_hold_data(mount, bind) or mount.source.startswith("/var/log/")
+        is_nowhere = all(self.source(node.id, mount) == Source() for node in self._state.nodes)
+        return bind.short_form and is_own and is_nowhere
+
+    def _may_wait(self, mount: Mount, unchecked: set[str]) -> bool:
+        """Return whether the service is deployed without a source that none of its nodes is known to have."""
+        has_home = any(map(is_node_constraint, self._old_constraints()))
+        leaves_data = self._holds_data(mount) and self._replaces_source(mount) and (self._tasks or has_home)
+        may_be_there = unchecked == self.nodes or (unchecked and has_home and self._mounted_before(mount))
+        return not (self._is_running() or leaves_data or may_be_there)
+
+    def _warn_of_wait(self, mount: Mount, allowed: set[str]) -> None:
+        if not all(self._known(key, mount).exists for key in allowed):
+            place = "a node" if allowed == self.nodes else self._names(allowed)
+            again = ", and then deploy again to keep it with its data" if self._holds_data(mount) else ""
+            self._warnings.append(
+                f"its tasks cannot start until {place} has the bind source {mount.source}: "
+                f"{self._advice(mount, place)}{again}"
+            )
 
     def _refuse_missing(self, mount: Mount) -> NoReturn:
-        bind = self._bind(mount)
         elsewhere = {key for key in self._survey.sources if self._known(key, mount).exists}
         where = (
             f"only on {self._names(elsewhere)}, which its constraints exclude" if elsewhere else "on no node"
         )
-        if bind.has_content:
-            advice = (
-                "copy it to a node; only a small file in the project's folder is sent, if it is read-only"
-            )
-        else:
-            advice = "correct the path, create it on a node, or set bind.create_host_path to true"
-        self._refuse(f"bind source {mount.source} exists {where}: {advice}")
+        self._refuse(f"bind source {mount.source} exists {where}: {self._advice(mount, 'a node')}")
+
+    def _advice(self, mount: Mount, place: str) -> str:
+        if elsewhere := {key for key in self._survey.sources if self._known(key, mount).exists}:
+            return f"copy it from {self._names(elsewhere)}"
+        if self._bind(mount).has_content:
+            return f"copy it to {place} (only a small read-only file in the project's folder is sent)"
+        return f"correct the path, create it on {place}, or set bind.create_host_path to true"
 
     # ------------------------------------------------------------ the nodes for all sources
+
+    def _nodes_to_complete(self, usable: Mapping[str, set[str]]) -> set[str]:
+        """Return where the service waits if no node has all of its sources. Raises StackError."""
+        data = {mount.source for mount in self.mounts if self._holds_data(mount)}
+        allowed = self.nodes.intersection(*(usable[path] for path in data))
+        if not allowed or self._is_running():
+            places = "; ".join(f"{path} is on {self._names(keys)}" for path, keys in usable.items())
+            self._refuse(f"no node has all of its bind sources ({places}): copy them to one node")
+        self._awaited |= {path for path, keys in usable.items() if not allowed <= keys}
+        return allowed
 
     def _preference(self, node_id: str) -> tuple[bool, bool, bool, bool, bool, str]:
         """Return a sort key: a node that can run the service, runs it now, or serves the client is first."""
@@ -338,6 +376,13 @@ class ServiceBinds:
 
     def _mounted_before(self, mount: Mount) -> bool:
         return self.old is not None and any(m.source == mount.source for m in checked_mounts(self.old.view))
+
+    def _replaces_source(self, mount: Mount) -> bool:
+        before = checked_mounts(self.old.view) if self.old else ()
+        return any(old.target == mount.target and old.source != mount.source for old in before)
+
+    def _is_running(self) -> bool:
+        return any(task.status.state not in TERMINAL for task in self._tasks)
 
     def _old_constraints(self) -> tuple[str, ...]:
         return self.old.view.task_template.placement.constraints if self.old else ()

@@ -34,6 +34,8 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The path relative to the project's folder; empty if it is outside."""
     create: bool | None = None
     """`create_host_path`, if the file sets it."""
+    short_form: bool = False
+    """Whether the file has it as SOURCE:TARGET, for which Compose creates a missing source."""
     has_content: bool = False
     """Whether the client has a file there, or a directory that is not empty."""
     data: bytes = b""

@@ -24,5 +24,5 @@ def test_only_small_read_only_files_inside_the_project_are_read(tmp_path):
         "small": b"text"
     }
     assert {name for name, bind in binds.items() if "ProjectPath" not in bind} == {"link", "outside"}
-    assert binds["data"] == {"HasContent": False, "ProjectPath": "data"}
+    assert binds["data"] == {"HasContent": False, "ProjectPath": "data", "ShortForm": True}
     assert binds["new"] == {"HasContent": False, "ProjectPath": "new", "Create": False}

@@ -449,14 +449,14 @@ def test_node_removed_in_both_draft_and_state_is_dropped():
 
 @pytest.mark.parametrize("history", [0, 1, 5])
 def test_only_working_node_is_found_with_any_history_limit(history):
-    """The task must not alternate indefinitely between two idle nodes that lack its files."""
+    """The task must not alternate indefinitely between two idle nodes that lack its image."""
     stage = PlanHarness(make_node("w1"), make_node("w2"), make_node("w3"), history=history)
     stage.create(spec("busy", 3, template={"Placement": {"Constraints": ["node.hostname==w3"]}}))
     key = stage.create(spec("web"))
     for _ in range(2 * placement.MAX_FAILURES):
         [task] = stage.live(key)
         assert task.node_id != "node-w3"
-        stage.report(task, TaskState.REJECTED, "invalid mount config: bind source path does not exist")
+        stage.report(task, TaskState.REJECTED, "no such image")
         stage.advance(5)
     assert stage.tasks_per_node(key) == {"w3": 1}
     stage.run_agents()

@@ -1,14 +1,17 @@
 """Where the tasks of services with bind mounts run, and which files are sent to the nodes."""
 
 import hashlib
+import json
 import random
+import re
 
 import pytest
 
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan.stack import Bind, StackError
+from swarmpy.plan.scheduler.placement import MISSING_SOURCE
+from swarmpy.plan.stack import Bind, Stack, StackError
 from swarmpy.state.changes import Put
 from tests.plan.stack.harness import StackHarness, node, service
 
@@ -17,6 +20,7 @@ OLD_DATA, NFS = Source(kind="directory", digest="old"), Source(kind="directory",
 FILE = Source(kind="file", digest=hashlib.sha256(b"one").hexdigest())
 PATH = "/app/x"
 IN_PROJECT = {PATH: Bind(project_path="x")}
+SHORT = {PATH: Bind(short_form=True)}
 
 
 def bind(source=PATH, *, read_only=False):
@@ -122,30 +126,105 @@ def test_system_path_is_assumed_on_unchecked_nodes_and_pins_nothing():
 @pytest.mark.parametrize(
     ("wanted", "binds", "sources", "message"),
     [
-        (WEB, IN_PROJECT, {}, "exists on no node: correct the path"),
-        (DB, {}, {}, "exists on no node: correct the path"),
-        (DB, {PATH: Bind(project_path="x", create=False)}, {}, "exists on no node"),
-        (DB, {PATH: Bind(project_path="x", has_content=True)}, {}, "exists on no node: copy it"),
-        (service("db", mounts=[bind("/app/x.conf")]), {"/app/x.conf": Bind(project_path="x")}, {}, "no node"),
+        (WEB, IN_PROJECT, {}, "correct the path"),
+        (DB, {}, {}, "correct the path"),
+        (DB, {PATH: Bind(project_path="x", create=False)}, {}, "correct the path"),
+        (DB, {PATH: Bind(short_form=True, create=False)}, {}, "correct the path"),
+        (WEB, SHORT, {}, "correct the path"),
+        (DB, {PATH: Bind(project_path="x", has_content=True)}, {}, "copy it to a node"),
+        (service("db", mounts=[bind("/app/x.conf")]), {"/app/x.conf": Bind(project_path="x")}, {}, "correct"),
         (
             service("db", mounts=[bind()], constraints=["node.role==worker"]),
-            {},
+            SHORT,
             {"m1": DATA},
-            "only on node m1",
+            "copy it from node m1",
         ),
-        (DB, {}, {"w1": DATA, "w2": OLD_DATA}, "different content on nodes w1, w2"),
     ],
 )
-def test_refusals(wanted, binds, sources, message):
-    with pytest.raises(StackError, match=message):
-        cluster(**sources).deploy(wanted, binds=binds)
+def test_missing_source_is_awaited_by_a_new_service_and_refused_for_a_running_one(
+    wanted, binds, sources, message
+):
+    stage, name = cluster(**sources), json.loads(wanted[0])["Name"]
+    for expected in ("create", "keep"):
+        [step] = stage.steps(Stack("s", services=(wanted,), binds=binds))
+        assert step.action == expected
+        assert any(
+            re.search(f"cannot start until a node has the bind source /app/x.*{message}", text)
+            for text in step.warnings
+        )
+        if step.command:
+            stage.submit(step.command)
+            reject_until_running(stage, name, set(), attempts=3)
+    stage = cluster(**sources)
+    stage.deploy(service(name))
+    with pytest.raises(StackError, match=f"exists (on no node|only on node m1).*{message}"):
+        stage.deploy(wanted, binds=binds)
 
 
-def test_sources_on_different_nodes_are_refused():
+def reject_until_running(stage, name, having, attempts):
+    """Play the Engines, of which those on the nodes `having` can start the service's tasks."""
+    for _ in range(attempts):
+        for task in stage.live(stage.state.service_named(name).id):
+            if (
+                task.desired == TaskState.RUNNING
+                and TaskState.ASSIGNED <= task.status.state < TaskState.RUNNING
+            ):
+                if stage.state.nodes[task.node_id].hostname in having:
+                    stage.report(task, TaskState.RUNNING)
+                else:
+                    stage.report(task, TaskState.REJECTED, f"invalid mount config: {MISSING_SOURCE}: {PATH}")
+        stage.advance(6)
+
+
+@pytest.mark.parametrize("mounts", [[], [{"Type": "volume", "Source": "data", "Target": "/data"}]])
+@pytest.mark.parametrize("having", ["m1", "w3", "w8"])
+def test_waiting_task_finds_the_node_that_gets_its_source(having, mounts):
+    stage = cluster(node("m1"), *(node(f"w{number}") for number in range(1, 9)))
+    stage.submit(
+        stage.steps(Stack("s", services=(service("web", mounts=[bind(read_only=True), *mounts]),)))[0].command
+    )
+    reject_until_running(stage, "web", set(), attempts=4)
+    reject_until_running(stage, "web", {having}, attempts=10)
+    assert stage.nodes_of("web") == [having]
+
+
+def test_unclear_data_is_refused():
+    with pytest.raises(StackError, match="different content on nodes w1, w2"):
+        cluster(w1=DATA, w2=OLD_DATA).deploy(DB)
+
+
+def test_service_waits_with_its_data_for_a_source_that_another_node_has():
     stage = cluster(m1=DATA)
     stage.sources["w1"] = {"/other": DATA}
+    wanted = service("db", mounts=[bind(), bind("/other", read_only=True)])
+    [step] = stage.deploy(wanted)
+    assert "until node m1 has the bind source /other: copy it from node w1" in step.warnings[0]
     with pytest.raises(StackError, match="no node has all"):
-        stage.deploy(service("web", mounts=[bind(read_only=True), bind("/other", read_only=True)]))
+        stage.deploy(wanted)  # the harness has started its task
+
+
+@pytest.mark.parametrize(("replicas", "nodes"), [(1, ["m1"]), (None, ["m1", "w1", "w2"])])
+def test_short_form_creates_a_directory_outside_the_project(replicas, nodes):
+    stage, wanted = cluster(), service("db", replicas, mounts=[bind()])
+    *directories, _ = stage.deploy(wanted, binds=SHORT)
+    assert [step.notes[0].split()[6] for step in directories] == [f"{name}," for name in nodes]
+    assert stage.nodes_of("db") == nodes
+    assert actions(stage.deploy(wanted, binds=SHORT)) == [("service", "keep")]
+
+
+def test_short_form_creates_nothing_unless_every_node_has_answered():
+    stage = cluster()
+    stage.set_node("w2", state=NodeState.DOWN)
+    elsewhere = service("db", mounts=[bind()], constraints=["node.hostname==m1"])
+    assert actions(stage.deploy(elsewhere, binds=SHORT)) == [("service", "create")]
+    with pytest.raises(StackError, match="may have data on a node that was not checked"):
+        stage.deploy(service("other", mounts=[bind()]), binds=SHORT)
+
+
+@pytest.mark.parametrize("path", ["/dev/disk", "/etc/timezone", "/sys/fs/bpf"])
+def test_short_form_creates_no_path_of_the_system(path):
+    steps = cluster().deploy(service("tool", mounts=[bind(path)]), binds={path: Bind(short_form=True)})
+    assert actions(steps) == [("service", "create")]
 
 
 def test_new_data_directory_is_created_once_for_all_services_that_mount_it():
@@ -264,12 +343,13 @@ def test_unchanged_job_says_that_it_does_not_see_changes_in_the_project(source, 
 def test_database_never_runs_without_its_data(seed):
     """Nodes fail, join and get stale or empty copies, and the stack is removed and deployed, in any order."""
     rng, stage, home = random.Random(seed), cluster(), None
+    binds = IN_PROJECT if seed % 2 else SHORT
     for _ in range(14):
         name = rng.choice(sorted(one.hostname for one in stage.state.nodes))
         match rng.choice(["deploy", "deploy", "remove", "down", "up", "drain", "join", "mkdir", "copy"]):
             case "deploy":
                 try:
-                    stage.deploy(service("db", mounts=[bind()], container={"User": name}), binds=IN_PROJECT)
+                    stage.deploy(service("db", mounts=[bind()], container={"User": name}), binds=binds)
                 except StackError:
                     continue
             case "remove" if old := stage.state.service_named("db"):

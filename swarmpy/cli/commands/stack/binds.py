@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy import compose
+from swarmpy.compose.shortforms import ShortMount
 from swarmpy.model.limits import MAX_FILE_BYTES
 
 MAX_TOTAL_BYTES = 12 * 1024 * 1024
@@ -26,6 +27,8 @@ def describe(project: compose.Project) -> dict[str, dict[str, Any]]:
             bind = binds.setdefault(mount["source"], {"HasContent": _has_content(path)})
             if (create := mount.get("bind", {}).get("create_host_path")) is not None:
                 bind["Create"] = create
+            if isinstance(mount, ShortMount):
+                bind["ShortForm"] = True
             if not _is_inside(path, folder):
                 continue
             bind["ProjectPath"] = os.path.relpath(os.path.realpath(path), os.path.realpath(folder))
