@@ -230,6 +230,13 @@ async def test_a_request_that_a_task_has_taken_gets_502_and_only_a_get_is_repeat
 
 
 @root
+async def test_a_very_busy_node_does_not_repeat_a_get(site, monkeypatch):
+    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_REPEATABLE_RATE", -1)
+    await site.apply({"a.test": "t1 t2"}, certificates())
+    assert ((await site.curl("https://a.test/die")).status, site.fatal) == (502, ["GET"])
+
+
+@root
 @pytest.mark.parametrize("ending", ["", "?reset"])
 async def test_a_request_without_an_answer_counts_against_its_task(site, ending):
     await site.apply({A: "t1"})

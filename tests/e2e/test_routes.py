@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from swarmpy.model.labels.routes import HEALTH_PATH
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
@@ -85,6 +88,53 @@ def test_the_proxy_outlives_faults(cluster: Cluster) -> None:
     for manager in ("m2", "m3"):
         cluster.kill(manager, "daemon")
     assert all(get(cluster, node, port=8080).endswith("200") for node in ("m1", "m2", "w1"))
+
+
+def assert_no_request_fails(cluster: Cluster, name: str, operation: Callable[[], object]) -> None:
+    """Send requests to m1 from the start of an operation until another task answers."""
+    [before] = cluster.tasks("shop")
+    replies, longest = [], 0.0
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(operation)
+        while not running.done() or [one["ID"] for one in cluster.tasks("shop")] in ([], [before["ID"]]):
+            started = time.monotonic()
+            replies.append(get(cluster, "m1"))
+            longest = max(longest, time.monotonic() - started)
+        running.result()
+    print(f"{name}: {len(replies)} requests, the longest took {longest:.1f} s")
+    assert [reply for reply in replies if not reply.endswith("200")] == []
+
+
+@pytest.mark.full
+@pytest.mark.destructive
+def test_requests_wait_through_every_kind_of_gap(cluster: Cluster) -> None:
+    def node() -> str:
+        return cluster.tasks("shop")[0]["Node"]
+
+    def crash() -> None:
+        cluster.engine("kill", *cluster.container_ids("shop", node()), node=node())
+
+    def drain() -> None:
+        cluster.swarmpy("node", "update", "--availability", "drain", "--wait", drained := node(), seconds=90)
+        wait_until(lambda: get(cluster, drained, HEALTH_PATH).endswith("503"), 30, "its health path fails")
+        assert get(cluster, "m1", HEALTH_PATH).endswith("200")
+        cluster.swarmpy("node", "update", "--availability", "active", drained)
+
+    def update(*flags: str) -> None:
+        cluster.swarmpy("service", "update", *flags, "shop", seconds=90)
+
+    options = ["--route", ROUTE, "--constraint", "node.role==worker", "--update-order", "stop-first"]
+    cluster.swarmpy("service", "create", "--name", "shop", *options, "-d", WEB_1)
+    wait_served(cluster, "m1")
+    volume = "type=volume,source=shop-data,target=/data"
+    assert_no_request_fails(cluster, "crash", crash)
+    assert_no_request_fails(cluster, "lost node", lambda: cluster.kill(node(), "node"))
+    cluster.start_all()
+    assert_no_request_fails(cluster, "update", lambda: update("--image", WEB_2, "--mount-add", volume))
+    assert_no_request_fails(cluster, "drain with a volume", drain)
+    cluster.swarmpy("service", "scale", "shop=0")
+    wait_until(lambda: get(cluster, "m1").endswith("503"), 30, "the route has no task")
+    assert "no task accepted" in cluster.swarmpy("route", "logs", "--tail", "1", "shop").stdout
 
 
 @pytest.mark.full

@@ -34,6 +34,10 @@ PREVIEW = "swarmpy-canary"
 """The name of the header and of the cookie that choose a version."""
 MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
 """Requests that may wait for a task. One takes two buffers at most, and the rest of its body stays unread."""
+MAX_REPEATABLE_RATE = 1000
+"""Requests per second above which no GET is kept for a second attempt. HAProxy copies the whole buffer for
+that, which at its size for large headers would halve the rate that a node can serve.
+"""
 MAX_HOPS = 16
 """How often a request may pass through RESUME. Each time takes a connection and its buffers."""
 HEADER_ROOM = 8192
@@ -239,7 +243,10 @@ def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[
     if any(backend.route.host == ANY_HOST for backend in config.backends):
         yield f" http-request set-var(txn.route) str({ANY_HOST}),{lookup} {unmatched}"
     # A task may have acted on any other method, and HAProxy keeps no copy of a body that is still arriving.
-    yield " http-request set-var(txn.last) int(1) if !METH_GET or { req.body_size gt 0 }"
+    yield (
+        " http-request set-var(txn.last) int(1) if !METH_GET or { req.body_size gt 0 }"
+        f" or {{ fe_req_rate gt {MAX_REPEATABLE_RATE} }}"
+    )
     yield _NO_RETRY
 
 
