@@ -82,4 +82,4 @@ class ProxyConfig:
     draining: bool = False
     """Whether the node tells load balancers to send their requests elsewhere."""
     lost: frozenset[str] = frozenset()
-    """The IDs of the tasks on nodes that this one no longer reaches."""
+    """The addresses of the tasks on nodes that this one no longer reaches."""

@@ -32,10 +32,10 @@ class Proxy(Protocol):
         """Serve `config` in the network namespace at this path, without failing a request.
 
         This starts, adopts or restarts the process as needed, and is cheap if nothing has changed. On return,
-        no new request goes to a server that `config` lacks. A route without a server holds its
-        requests for `hold_timeout`, and its removed servers' streams are ended. So are the requests to lost
-        tasks. A host without a certificate gets an untrusted one. Returns the hosts whose certificates were
-        left out as unusable, each with the reason.
+        no new request goes to a server that `config` lacks. A route without a server holds its requests for
+        `hold_timeout`, and its removed servers' streams are ended. So are the connections to a task that has
+        just been lost. A host without a certificate gets an untrusted one. Returns the hosts whose
+        certificates were left out as unusable, each with the reason.
         """
 
     def is_running(self) -> bool:

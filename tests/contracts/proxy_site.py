@@ -21,9 +21,15 @@ from swarmpy.plan.routes.proxy import backend_name
 TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
 DEAD = "dead"
 """A task whose port nothing listens on."""
+REMOTE, REMOTE_ADDRESS = "remote", "127.0.0.2"
+"""The same, on an address of its own."""
 PAGE = (
     '<form method="post" action="/die"><input name="order" value="1"><button>Pay</button></form>' + " " * 5000
 )
+
+
+def address_of(task: str) -> str:
+    return REMOTE_ADDRESS if task == REMOTE else "127.0.0.1"
 
 
 def config(routes: dict[str, str], certificates=None, version=1, node=None, **settings) -> ProxyConfig:
@@ -33,7 +39,7 @@ def config(routes: dict[str, str], certificates=None, version=1, node=None, **se
     """
 
     def servers(tasks):
-        return tuple(Server(task, "127.0.0.1", TASKS.get(task, 9)) for task in tasks.split())
+        return tuple(Server(task, address_of(task), TASKS.get(task, 9)) for task in tasks.split())
 
     def backend(route, tasks):
         stable, _, rest = tasks.partition("|")
@@ -93,7 +99,7 @@ class Site:
 
     async def listen(self, port: int, tls: ssl.SSLContext | None = None) -> web.SockSite:
         (listener := self.socket()).setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(("127.0.0.1", port))
+        listener.bind(("", port))
         await (site := web.SockSite(self._runner, listener, ssl_context=tls)).start()
         return site
 

@@ -8,7 +8,7 @@ import pytest
 from swarmpy.adapters.routes import runtime
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
-from tests.contracts.proxy_site import DEAD, self_signed
+from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, self_signed
 from tests.contracts.test_routes import AT_ONCE, A, both, root, site
 
 __all__ = ["site"]
@@ -250,7 +250,7 @@ async def test_a_request_without_an_answer_counts_against_its_task(site, ending)
 @pytest.mark.parametrize("others", [{}, OTHER], ids=["servers", "reload"])
 async def test_requests_to_a_lost_task_end_and_a_get_goes_to_another(site, version, others):
     listener = await site.listen(9)
-    await site.apply({"a.test": DEAD}, certificates())
+    await site.apply({"a.test": REMOTE}, certificates())
     requests = []
     for body in ((), ("-d", "x")):
         site.entered.clear()
@@ -259,7 +259,7 @@ async def test_requests_to_a_lost_task_end_and_a_get_goes_to_another(site, versi
     await site.apply({"a.test": "t2", **others})
     site.entered.clear()
     await listener.stop()
-    await site.apply({"a.test": "t2", **others}, node={"lost": frozenset({DEAD})})
+    await site.apply({"a.test": "t2", **others}, node={"lost": frozenset({REMOTE_ADDRESS})})
     assert (await requests[1]).status == 502
     await asyncio.wait_for(site.entered.wait(), TIMEOUT)
     site.release.set()
@@ -268,12 +268,13 @@ async def test_requests_to_a_lost_task_end_and_a_get_goes_to_another(site, versi
 
 @root
 async def test_a_lost_task_that_is_still_the_only_one_may_answer_new_requests(site):
-    await site.apply({A: "t1"})
+    await site.listen(9)
+    await site.apply({A: REMOTE})
     websocket = await site.websocket()
-    lost = {"lost": frozenset({"t1"})}
-    await until_ended(site, websocket, {A: "t1"}, node=lost)
+    lost = {"lost": frozenset({REMOTE_ADDRESS, "2001:db8::1"})}
+    await until_ended(site, websocket, {A: REMOTE}, node=lost)
     slow = asyncio.create_task(site.curl("http://a.test/slow", "-d", "x"))
     await site.entered.wait()
-    await site.apply({A: "t1", **OTHER}, node=lost)
+    await site.apply({A: REMOTE, **OTHER}, node=lost)
     site.release.set()
-    assert (await slow).task == "t1"
+    assert (await slow).status == 200

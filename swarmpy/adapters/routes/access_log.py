@@ -46,7 +46,7 @@ _STATES = {
     "sD": _IDLE,
     "PH": "the task's response is not in the route's protocol, or its headers are too large",
     "cR": "the client did not send its request in time",
-    "K": "the proxy closed the connection, because the task was being stopped or its node was lost",
+    "K": "the proxy closed the stream, because the route's last task was being stopped",
     "C": _LEFT,
     "c": "the client was silent for too long",
 }

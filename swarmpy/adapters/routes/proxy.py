@@ -19,6 +19,7 @@ from typing import TypeVar
 from swarmpy.adapters.routes import access_log, backends, certificates, runtime
 from swarmpy.adapters.routes import config as files
 from swarmpy.adapters.routes.counters import RequestTotals
+from swarmpy.adapters.routes.lost_tasks import abort_connections
 from swarmpy.adapters.routes.process import MasterProcess
 from swarmpy.adapters.routes.servers import read_servers
 from swarmpy.adapters.routes.sessions import Sessions
@@ -53,6 +54,7 @@ class HAProxy:
         self._retired: dict[int, set[runtime.ServerKey]] = {}
         """By worker, the servers that are no longer wanted but still have connections."""
         self._sessions = Sessions(self._process.socket)
+        self._lost = frozenset[str]()
         self._silent_since: float | None = None
         self._totals = RequestTotals(directory)
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
@@ -74,6 +76,9 @@ class HAProxy:
                     await self._sync_servers(config)
                 raise
             await self._sync_servers(config)
+            if just_lost := config.lost - self._lost:
+                await _in_thread(lambda: abort_connections(namespace, just_lost))
+            self._lost = config.lost
             return stored.unusable
 
     def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
@@ -184,7 +189,7 @@ class HAProxy:
         for pid in await self._workers():
             if pid != current:
                 retired[pid] = await self._busy_servers(pid) - wanted.keys()
-        await self._sessions.end_stale(config, retired)
+        await self._sessions.end_streams(config, retired)
         self._synced, self._retired = (config, current), retired
 
     async def _set_servers(

@@ -41,7 +41,7 @@ def proxy_config(
         for route in routes_of({LABEL: text})
     )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
-    lost = frozenset(one.id for one in table.endpoints if one.vtep in lost_peers)
+    lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
     return ProxyConfig(settings, tuple(backends), certificates, node_id in table.routing.draining, lost)
 
 

@@ -131,7 +131,7 @@ class SimProxy:
         entry = AccessEntry(0, "192.0.2.1", "GET", host, "/", 101, 0, 0, task_id=task_id)
         self._streams.append(entry)
         try:
-            while task_id and self.config and task_id not in self.config.lost:
+            while task_id and self.config:
                 if (backend := self._match(host, "/")) and not any(backend.pools.values()):
                     return
                 await asyncio.sleep(POLL_INTERVAL)
