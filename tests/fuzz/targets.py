@@ -1093,6 +1093,8 @@ def rebalance_opt_outs(text: str) -> None:
 
 @target(_joined("db", "Job_1", ":", ",", "started", "healthy", "completed", " ", "-", "²"))
 def dependency_lists(text: str) -> None:
+    for name in dependencies.predecessors({dependencies.ORDER_LABEL: text}):
+        assert list(dependencies.parse(name)) == [name]
     try:
         conditions = dependencies.parse(text)
     except ValueError:
