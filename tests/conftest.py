@@ -7,6 +7,7 @@ import signal
 
 pytest_plugins = [
     "pytester",
+    "tests.plugins.cluster",
     "tests.plugins.debian13",
     "tests.plugins.event_loops",
     "tests.plugins.hypothesis_profiles",

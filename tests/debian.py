@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -42,9 +42,11 @@ class Suite:
             "Dir::State::lists": state / "lists",
             "Dir::State::status": state / "status",
             "Dir::Cache": state,
+            "Dir::Cache::archives": state / "archives",
             "Acquire::Languages": "none",
             "APT::Sandbox::User": "root",
         }
+        self._state = state
         self._options = [f"-o{key}={value}" for key, value in settings.items()]
         self._apt("apt-get", "update", "--error-on=any")
 
@@ -64,6 +66,15 @@ class Suite:
         """Download a package into `directory` and return its path."""
         self._apt("apt-get", "download", package, cwd=directory)
         return next(directory.glob(f"{package}_*.deb"))
+
+    def unpack(self, packages: Sequence[str], root: Path) -> None:
+        """Unpack packages and all that they depend on into `root`, without running their scripts."""
+        archives = self._state / "archives"
+        (archives / "partial").mkdir(parents=True, exist_ok=True)
+        self._apt("apt-get", "install", "--download-only", "--no-install-recommends", "--yes", *packages)
+        for package in sorted(archives.glob("*.deb")):
+            subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
+            package.unlink()
 
     def _apt(self, program: str, *words: str, cwd: Path | None = None) -> str:
         done = subprocess.run(

@@ -4,7 +4,8 @@
 # With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
 # compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
-# PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH and Debian 13's Engine, and with `vagrant` libvirt and QEMU.
+# PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH, Debian 13's Engine and the base images of tests/applications,
+# and with `vagrant` libvirt and QEMU.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -303,6 +304,11 @@ fetch_debian13_engine() {
     .venv/bin/python -m tests.engines --fetch || warn "the tests on Debian 13's Engine will be skipped"
 }
 
+# Debian's packages are unpacked into images in a cache, and not installed.
+build_application_images() {
+    .venv/bin/python -m tests.applications.base_images || warn "the tests of real applications will be skipped"
+}
+
 fetch_stock_kernel() {
     { has linux.uml && .venv/bin/python -m tests.qemu.stock_kernel; } || # both need Debian on x86-64
         warn "the tests on Debian's kernel will be skipped"
@@ -322,6 +328,7 @@ if [ "${1:-}" = test ] || [ "${1:-}" = vagrant ]; then install_s3; fi
 if [ "${1:-}" = test ] || [ "${1:-}" = bench ]; then install_traefik; fi
 if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
 if [ "${1:-}" = test ]; then fetch_stock_kernel; fi
+if [ "${1:-}" = test ]; then build_application_images; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true

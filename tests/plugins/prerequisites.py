@@ -20,6 +20,7 @@ import pytest
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
 from tests import engines, postgres, restic_servers
+from tests.applications import base_images
 from tests.qemu import stock_kernel
 from tests.uml import machine as uml
 
@@ -112,6 +113,12 @@ def _debian13() -> str:
     return "needs Debian 13's Engine, docker CLI, buildx and Compose (`make test` downloads them on Debian)"
 
 
+def _applications() -> str:
+    if base_images.are_cached():
+        return _postgres()
+    return "needs the applications' base images (`make test` builds them when run as root on Debian)"
+
+
 CHECKS: dict[str, Callable[[], str]] = {
     "lab": _lab,
     "uml": _uml,
@@ -124,6 +131,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "traefik": _traefik,
     "pebble": lambda: missing_programs(pebble="pebble"),
     "postgres": _postgres,
+    "applications": _applications,
     "redis": lambda: missing_programs(**{"redis-check-rdb": "redis-tools"}),
     "browser": lambda: missing_programs(chromium="chromium"),
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),

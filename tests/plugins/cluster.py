@@ -73,9 +73,10 @@ def patience_with_nodes(cluster: Cluster) -> Iterator[None]:
 def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Remember a failure for the `cluster` fixture, and add the end of each daemon's log to its report."""
     report = yield
-    if report.failed and report.when != "teardown" and "cluster" in item.funcargs:
+    used = getattr(item, "funcargs", {}).get("cluster")
+    if report.failed and report.when != "teardown" and isinstance(used, Cluster):
         item.stash[_FAILED] = True
-        lab = item.funcargs["cluster"].lab
+        lab = used.lab
         for node in lab.members:
             lines = nodes.log_path(lab, node, "daemon").read_text(errors="replace").splitlines()
             report.sections.append((f"daemon log of {node.name}", "\n".join(lines[-LOG_LINES:])))

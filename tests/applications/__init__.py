@@ -1,0 +1,1 @@
+"""Real applications, deployed with default settings while a client uses them."""

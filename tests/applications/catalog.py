@@ -1,0 +1,131 @@
+"""The applications in `projects`, and the edits that make each kind of release of them.
+
+They all serve the same pages, and name their release in the header `X-Release`:
+
+    GET /               {"schema": the number of migrations applied}
+    POST /notes/KEY     store the body; 201 acknowledges it
+    GET /notes/KEY      the body
+    GET /live           a WebSocket or an event stream, whose messages name the release
+
+When a database is unreachable, they answer 503 and name its service in `X-Unavailable`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.applications import base_images
+from tests.applications.base_images import BaseImage
+
+PROJECTS = Path(__file__).parent / "projects"
+SLOW_START_SECONDS = 20
+"""Below the 30 s after which gunicorn kills a worker that has not started."""
+
+
+@dataclass(frozen=True)
+class Edit:
+    """Insert `text` after the only occurrence of `after` in a file. Without `after`, create the file."""
+
+    file: str
+    after: str
+    text: str
+
+    def apply(self, project: Path) -> None:
+        path = project / self.file
+        if not self.after:
+            path.write_text(self.text)
+            return
+        source = path.read_text()
+        assert source.count(self.after) == 1, f"{self.file} must contain {self.after!r} once"
+        path.write_text(source.replace(self.after, self.after + self.text))
+
+
+@dataclass(frozen=True)
+class Application:
+    name: str
+    base: BaseImage
+    migration: tuple[Edit, ...]
+    """Changes the schema in a way that the previous release can work with."""
+    crash: Edit
+    errors: Edit
+    """Every page answers 500."""
+    write_errors: Edit
+    """Only writes answer 500."""
+    slow_start: Edit
+    live: str = "websocket"
+    databases: tuple[str, ...] = ()
+    single_writer: bool = False
+    has_worker: bool = False
+    """Whether a second service turns each note into /previews/KEY."""
+
+
+_DJANGO_MIGRATION = """\
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    dependencies = [("app", "0001_initial")]
+    operations = [migrations.AddField("note", "size", models.IntegerField(null=True))]
+"""
+
+DJANGO = Application(
+    "django",
+    base_images.PYTHON,
+    migration=(
+        Edit("app/migrations/0002_size.py", "", _DJANGO_MIGRATION),
+        Edit("app/models.py", "models.FileField()\n", "    size = models.IntegerField(null=True)\n"),
+        Edit("app/views.py", "Note.objects.create(", "size=len(request.body), "),
+    ),
+    # gunicorn has opened its port when it imports this file.
+    crash=Edit("app/asgi.py", "import os\n", "raise ImportError('no module named payments')\n"),
+    errors=Edit(
+        "app/middleware.py",
+        'could not reach."""\n',
+        "    def process_request(self, request):\n        raise RuntimeError('a bug')\n",
+    ),
+    write_errors=Edit("app/views.py", '"POST":\n', "        raise RuntimeError('a bug')\n"),
+    slow_start=Edit("app/asgi.py", "import os\n", f"import time\ntime.sleep({SLOW_START_SECONDS})\n"),
+    databases=("db", "redis"),
+    has_worker=True,
+)
+
+NODE = Application(
+    "node",
+    base_images.NODE,
+    migration=(
+        Edit("store.js", 'mkdirSync("data/notes"),\n', '  () => fs.mkdirSync("data/sizes"),\n'),
+        Edit(
+            "store.js",
+            "${key}`, note);\n",
+            "  await fs.promises.writeFile(`data/sizes/${key}`, String(note.length));\n",
+        ),
+    ),
+    crash=Edit("server.js", 'require("./store");\n', 'require("payments");\n'),
+    errors=Edit("server.js", "function handle(request) {\n", '  throw new Error("a bug");\n'),
+    write_errors=Edit("server.js", '"POST") {\n', '    throw new Error("a bug");\n'),
+    slow_start=Edit(
+        "server.js",
+        "store.migrate();\n",
+        f'require("node:child_process").execSync("sleep {SLOW_START_SECONDS}");\n',
+    ),
+    single_writer=True,
+)
+
+PHP = Application(
+    "php",
+    base_images.PHP,
+    migration=(
+        Edit("migrate.php", "NOT NULL)',\n", "    'ALTER TABLE notes ADD size integer',\n"),
+        Edit("index.php", "INTO notes (key, body", ", size"),
+        Edit("index.php", "VALUES (?, ?", ", 0"),
+    ),
+    crash=Edit("bootstrap.php", "<?php\n", "require 'payments.php';\n"),
+    errors=Edit("index.php", "'X-Release: ' . RELEASE);\n", "http_response_code(500);\nexit('a bug');\n"),
+    write_errors=Edit("index.php", "'POST') {\n", "        return [500, 'a bug'];\n"),
+    slow_start=Edit("migrate.php", "$db->commit();\n", f"sleep({SLOW_START_SECONDS});\n"),
+    live="events",
+    databases=("db",),
+)
+
+ALL = (DJANGO, NODE, PHP)

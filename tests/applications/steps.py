@@ -1,0 +1,125 @@
+"""What a user does to an application. Each step begins and ends with a good release that serves."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from tests.applications.catalog import Edit
+from tests.applications.client import HOST
+from tests.applications.deployment import STACK, WEB, Deployment
+
+_THREE_REPLICAS = Edit("compose.yaml", "  web:\n", "    deploy:\n      replicas: 3\n")
+_SHARED = Edit("compose.yaml", "replicas: 3\n", "      labels: {io.swarmpy.volume-affinity: shared}\n")
+
+
+def good(deployment: Deployment) -> None:
+    assert f"https://{HOST}" in deployment.release_good()
+    history = deployment.swarmpy("stack", "history", "--format", "{{.State}}", STACK)
+    assert history.split()[-1] == "succeeded"
+
+
+def migration(deployment: Deployment) -> None:
+    deployment.edit(*deployment.application.migration)
+    deployment.schema += 1
+    deployment.release_good()
+
+
+def crash(deployment: Deployment) -> None:
+    output = _release_that_never_serves(deployment, deployment.application.crash)
+    assert "Last log lines" in output
+
+
+def errors(deployment: Deployment) -> None:
+    assert "status 500" in _release_that_never_serves(deployment, deployment.application.errors)
+
+
+def write_errors(deployment: Deployment) -> None:
+    """It passes the readiness probe, so only the traffic shows the fault."""
+    output = deployment.release_bad(deployment.application.write_errors)
+    _recover(deployment, output)
+    assert re.search(r"\d+ of \d+ requests failed", output)
+    assert not re.search("last failure|a task failed", output), "an earlier release's task is blamed"
+
+
+def atomic(deployment: Deployment) -> None:
+    """With `--atomic`, even the single writer of a volume is rolled back."""
+    deployment.release_bad(deployment.application.crash, "--atomic")
+    deployment.assert_serves()
+
+
+def slow(deployment: Deployment) -> None:
+    with deployment.edited(deployment.application.slow_start):
+        deployment.release_good()
+
+
+def scale(deployment: Deployment) -> None:
+    """A single writer is refused, and scales once its volume is declared shared."""
+    deployment.edit(_THREE_REPLICAS)
+    if _is_single_writer(deployment):
+        before = deployment.tasks()
+        refusal = deployment.swarmpy("service", "scale", f"{WEB}=3", status=1)
+        assert "shared" in refusal
+        assert "preferred" not in refusal
+        assert "shared" in deployment.deploy(status=1)
+        assert deployment.tasks() == before
+        deployment.edit(_SHARED)
+    deployment.release_good()
+    nodes = list(deployment.tasks().values())
+    assert len(nodes) == 3
+    if deployment.application.single_writer or deployment.application.has_worker:
+        assert len(set(nodes)) == 1, "replicas that share a volume run on its node"
+
+
+def rollback(deployment: Deployment) -> None:
+    """Return from one good release to the one before it."""
+    if len(deployment.good_releases) == 1 or deployment.last_release_failed:
+        deployment.release_good()
+    deployment.swarmpy("stack", "rollback", STACK)
+    deployment.good_releases.append(deployment.good_releases[-2])
+    deployment.assert_serves()
+
+
+def drain(deployment: Deployment) -> None:
+    """Drain each node in turn."""
+    cluster, replicas = deployment.cluster, len(deployment.tasks())
+    for node in cluster.managers + cluster.workers:
+        deployment.swarmpy("node", "update", "--availability", "drain", "--wait", node)
+        deployment.assert_serves()
+        assert len(deployment.tasks()) == replicas
+        assert not cluster.engine("ps", "-q", "--filter", "label=com.docker.swarm.task.id", node=node).stdout
+        deployment.swarmpy("node", "update", "--availability", "active", node)
+
+
+def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
+    """Unless they must make room on a volume, the good tasks and their connections are left alone."""
+    before, single_writer = deployment.tasks(), _is_single_writer(deployment)
+    output = deployment.release_bad(edit)
+    _recover(deployment, output)
+    if not single_writer:
+        assert deployment.tasks() == before
+        assert [str(one) for one in deployment.steps[-1].exchanges if one.request == "GET /live"] == []
+    return output
+
+
+def _recover(deployment: Deployment, output: str) -> None:
+    """A failed release has removed itself. A single writer's is paused, and the command that it names ends it."""
+    if _is_single_writer(deployment):
+        assert "paused" in output
+        advice = re.search(rf"swarmpy ((?:stack|service) rollback (?:--\S+ (?:\d+ )?)*{STACK}\w*)", output)
+        assert advice, "the output names no command"
+        deployment.swarmpy(*advice[1].split())
+    else:
+        assert re.search("rolled back|rollback completed", output)
+    deployment.assert_serves()
+
+
+def _is_single_writer(deployment: Deployment) -> bool:
+    compose_file = (deployment.project / "compose.yaml").read_text()
+    return deployment.application.single_writer and _SHARED.text not in compose_file
+
+
+STEPS: dict[str, Callable[[Deployment], None]] = {
+    step.__name__: step
+    for step in (good, migration, crash, errors, write_errors, atomic, slow, scale, rollback, drain)
+}

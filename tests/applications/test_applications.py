@@ -1,0 +1,73 @@
+"""With default settings and no health check, releases, scaling and drains fail no request.
+
+SWARMPY_STEPS=crash,drain pytest tests/applications -m full -k node -s     some steps of one application
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import lab as labs
+from swarmpy.lab import nodes
+from tests.applications import catalog
+from tests.applications.deployment import STACK, deployed
+from tests.applications.steps import STEPS
+from tests.e2e.cluster import Cluster
+
+pytestmark = [pytest.mark.lab, pytest.mark.applications, pytest.mark.timeout(600)]
+
+PLANS = {
+    "releases": "good,migration,crash,errors,write_errors,atomic",
+    "one-replica": "slow,rollback,drain",
+    "three-replicas": "scale,crash,write_errors,slow,rollback,drain",
+}
+if "SWARMPY_STEPS" in os.environ:
+    PLANS = {"chosen": os.environ["SWARMPY_STEPS"]}
+
+
+def test_django_survives_a_migration_and_a_crash(cluster: Cluster, tmp_path: Path) -> None:
+    with deployed(cluster, catalog.DJANGO, tmp_path) as deployment:
+        for name in ("migration", "crash"):
+            with deployment.step(name):
+                STEPS[name](deployment)
+        deployment.assert_nothing_lost()
+    cluster.reset()
+    cluster.swarmpy("volume", "rm", "--force", *(f"{STACK}_{name}" for name in ("media", "queue", "data")))
+
+
+@pytest.fixture
+def three_nodes(tmp_path: Path) -> Iterator[Cluster]:
+    """A lab of the test's own. The logs of the daemons and services are kept in the test's directory."""
+    lab = labs.up(f"applications-{os.getpid()}", print, managers=1, workers=2, owned=True)
+    try:
+        cluster = Cluster(lab)
+        yield cluster
+        for service in cluster.swarmpy("service", "ls", "--format", "{{.Name}}").stdout.split():
+            logs = cluster.swarmpy("service", "logs", "--timestamps", service, check=False)
+            (tmp_path / f"{service}.log").write_text(logs.stdout + logs.stderr)
+        for node in lab.members:
+            (tmp_path / f"{node.name}.log").write_bytes(nodes.log_path(lab, node, "daemon").read_bytes())
+    finally:
+        labs.down(lab.name, print)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("plan", PLANS)
+@pytest.mark.parametrize("application", catalog.ALL, ids=lambda application: application.name)
+def test_no_request_fails(
+    three_nodes: Cluster,
+    application: catalog.Application,
+    plan: str,
+    tmp_path: Path,
+    subtests: pytest.Subtests,
+) -> None:
+    steps = [STEPS[name] for name in PLANS[plan].split(",")]
+    with deployed(three_nodes, application, tmp_path) as deployment:
+        for step in steps:
+            with subtests.test(step.__name__), deployment.step(step.__name__):
+                step(deployment)
+        deployment.assert_nothing_lost()
