@@ -8,13 +8,14 @@ from msgspec.structs import replace
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, dependencies
+from swarmpy.model.labels import ROUTES_LABEL, autoscale, dependencies
 from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
 from swarmpy.plan import images, stack
 from swarmpy.plan.releases import execution, history, rollback, steps
 from swarmpy.plan.releases.admission import admit
+from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.plan.stack.harness import StackHarness, file, network, node, service
@@ -42,6 +43,8 @@ class Releases(StackHarness):
 
     def settle(self, rounds=30):
         for _ in range(rounds):
+            if (request := survey.next_survey(self.state)) is not None:
+                self.submit(replace(request, volumes={one.id: () for one in self.state.nodes}))
             self.run_agents()
             for task in self.state.tasks:
                 if task.status.state == TaskState.RUNNING and task.view.container.image.endswith("crash"):
@@ -118,6 +121,19 @@ def test_atomic_release_returns_every_service(h):
     assert {one.name: h.images(one.name) for one in h.state.services} == {
         name: {"app:1"} for name in ("web", "worker", "old")
     }
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_only_a_release_that_stays_advises_a_rollback(atomic):
+    h = Releases(level=3)
+    mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
+    for version in (1, "2-crash"):
+        container = {"Image": f"app:{version}", "Mounts": mounts}
+        routes = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
+        h.deploy(service("web", 1, container=container, labels=routes), atomic=atomic)
+    assert "update paused" in h.releases[1].reason
+    assert ("run 'swarmpy stack rollback s'" in h.releases[1].reason) is not atomic
+    assert h.images() == ({"app:1"} if atomic else set())
 
 
 def test_atomic_first_release_says_that_nothing_was_rolled_back(h):

@@ -69,10 +69,11 @@ def fail_update(now: int, state: ClusterState, service: Service, reason: str) ->
     if config.failure_action != "rollback":
         return _pause(service, status, PAUSED, f"update paused {reason}")
     if not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
-        reason += (
-            f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, run "
-            f"'{rollback_command(service)}'"
-        )
+        if not _is_in_atomic_release(state, service):  # which rolls the whole stack back
+            reason += (
+                f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, "
+                f"run '{rollback_command(service)}'"
+            )
         return _pause(service, status, PAUSED, f"update paused {reason}")
     try:
         rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}")
@@ -85,6 +86,11 @@ def rollback_command(service: Service) -> str:
     """Return the command that undoes the service's last update."""
     stack = service.view.labels.get(STACK_LABEL)
     return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
+
+
+def _is_in_atomic_release(state: ClusterState, service: Service) -> bool:
+    releases = state.indexes["release", "stack"].get(service.view.labels.get(STACK_LABEL, ""), {})
+    return any(release.atomic and release.state == "running" for release in releases.values())
 
 
 def _migrated_mount(state: ClusterState, service: Service) -> str:

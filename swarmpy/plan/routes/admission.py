@@ -17,7 +17,10 @@ from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.routes.catalog import cluster_settings
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.snapshot import ClusterState
 
 NEARLY_FULL = 0.8
@@ -160,16 +163,22 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
     overlaps = new.update_order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
     if old.spec_version != new.spec_version and at_once and not overlaps:
-        is_exclusive = spec.may_be_exclusive(new.shared_names)
-        condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
         hold = min((one.hold_timeout for one in spec.routes if not one.redirect), default=0)
         outcome = (
             f"requests wait meanwhile, and get 503 after {hold} s" if hold else "requests get 503 meanwhile"
         )
-        yield (
-            f"this update stops all tasks before their replacements run, so {outcome}: "
-            f"{condition}use --update-order start-first, or more replicas"
-        )
+        remedy = _how_to_overlap(state, new)
+        yield f"this update stops all tasks before their replacements run, so {outcome}: {remedy}"
+
+
+def _how_to_overlap(state: ClusterState, service: Service) -> str:
+    """Neither start-first nor more replicas help the single writer of a volume."""
+    sample = new_task(state.at, state, service, 1, origin="volume")
+    if has_one_replica(service) and (names := exclusive_volumes(state, service, sample)):
+        return f"if two tasks can use volume {listed(names)} at the same time, set --volume-affinity shared"
+    is_exclusive = service.view.may_be_exclusive(service.shared_names)
+    condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
+    return f"{condition}use --update-order start-first, or more replicas"
 
 
 def _older_proxies(state: ClusterState) -> str:

@@ -138,6 +138,13 @@ def test_sole_writer_stays_single_writer(cluster, other):
     assert cluster.where("web") == [home] * 3
 
 
+def test_the_advice_on_a_single_writers_gap_closes_it(cluster):
+    cluster.deploy(web())
+    [warning] = cluster.deploy(web(image="2"))
+    assert warning.endswith("volume media at the same time, set --volume-affinity shared")
+    assert not [text for text in cluster.deploy(web(image="3", affinity="shared")) if "stops all" in text]
+
+
 def test_only_the_volume_with_another_writer_is_shared(cluster):
     mounts = [MEDIA, mount("sqlite")]
     cluster.deploy_stack(web(mounts=mounts), worker())
