@@ -133,6 +133,11 @@ class ServiceSpec(Spec, frozen=True):
         return self.mode.global_ is not None
 
     @property
+    def is_scaled_to_zero(self) -> bool:
+        """Whether the service is replicated, and has no replica."""
+        return not self.is_global and not self.replicas
+
+    @property
     def is_job(self) -> bool:
         """Whether its tasks run to completion."""
         return self.mode.replicated_job is not None or self.mode.global_job is not None

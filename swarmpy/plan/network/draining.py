@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import Task
 from swarmpy.plan.network.tables import serving_tasks
 from swarmpy.state.snapshot import ClusterState
 
@@ -91,15 +91,10 @@ def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str])
     return draining.delay
 
 
-def is_stopped(service: Service) -> bool:
-    """Return whether the service is scaled to 0, so that no request should wait for its next task."""
-    return not service.view.is_global and not service.view.replicas
-
-
 def request_timeout(state: ClusterState, task: Task) -> float:
     """Return for how long the requests to a draining task are awaited."""
     service = state.services.get(task.service_id)
-    is_wanted = service is not None and not is_stopped(service)
+    is_wanted = service is not None and not service.view.is_scaled_to_zero
     in_gap = is_wanted and not serving_tasks(state, list(state.tasks_of(task.service_id)))
     return GAP_REQUEST_TIMEOUT if in_gap else REQUEST_TIMEOUT
 

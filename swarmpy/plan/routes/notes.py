@@ -13,7 +13,6 @@ from swarmpy.plan import features
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
 from swarmpy.plan.network import host_conflicts
-from swarmpy.plan.network.draining import is_stopped
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.routes.catalog import cluster_routes, cluster_settings
 from swarmpy.plan.routes.certificate_status import certificate_status
@@ -61,7 +60,7 @@ def _answer(state: ClusterState, service: Service, route: Route) -> str:
         return "answers 503 with the maintenance page, until it is added again without that option"
     if not (ports := serving_ports(state, service, route)):
         waits = sorted({wait for task in state.tasks_of(service.id) if (wait := reported_wait(task))})
-        holds = route.hold_timeout and not is_stopped(service)
+        holds = route.hold_timeout and not service.view.is_scaled_to_zero
         delay = f" after holding a request for {route.hold_timeout} s" if holds else ""
         cause = f" ({waits[0]})" if waits else ""
         return f"answers 503{delay}, because no task of service {service.name} is ready for it{cause}"

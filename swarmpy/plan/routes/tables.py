@@ -10,7 +10,6 @@ from swarmpy.model.lifecycle import Availability
 from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
-from swarmpy.plan.network.draining import is_stopped
 from swarmpy.plan.nodes.status import availability, is_shutting_down
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.routes.catalog import cluster_routes, cluster_settings
@@ -22,7 +21,7 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     routes: dict[str, list[Route]] = {}
     for service, route in cluster_routes(state):
         routes.setdefault(service.id, []).append(
-            route._replace(hold_timeout=0) if is_stopped(service) else route
+            route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
         )
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
