@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
-from contextlib import contextmanager
+import time
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -95,6 +97,60 @@ def test_snapshot_then_restore(cluster, repository):
     cluster.swarmpy("service", "rm", "notes")
     remove = ("volume", "rm", "--force", "--node", task["Node"], "notes")
     wait_until(lambda: not cluster.swarmpy(*remove, check=False).returncode, 30, "the task has let go of it")
+
+
+def kill_restic_of(node_id, repository):
+    """Kill a node's restic once the repository is locked by it."""
+    own = f"SWARMPY_RESTIC=swarmpy-{node_id}-".encode()
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        for process in Path("/proc").glob("[0-9]*") if locks_of(repository) else ():
+            with suppress(OSError):
+                if own in (process / "environ").read_bytes() and is_reading(process):
+                    return os.kill(int(process.name), signal.SIGKILL)
+        time.sleep(0.02)
+    pytest.fail("the node's restic never read the volume")
+
+
+def is_reading(process):
+    return any(path.readlink().name == "image" for path in (process / "fd").iterdir())
+
+
+def locks_of(repository):
+    return list(Path(repository[0]).glob("**/locks/*"))
+
+
+@pytest.mark.full
+@pytest.mark.timeout(600)
+def test_a_killed_restic_blocks_nothing_and_the_advice_for_a_lost_node_works(repository):
+    def shell(script):
+        return cluster.swarmpy("exec", "disk", "sh", "-c", script).stdout
+
+    with new_lab("killed", workers=2) as cluster:
+        cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
+        cluster.create("disk", "--mount", "source=disk,target=/data", "--constraint", "node.role==worker")
+        [task] = cluster.wait_running("disk", 1)
+        shell("echo data >/data/image; truncate -s 512M /data/image")
+        settings = ("--schedule", "none", "--keep", "last=1", "--repo", *repository)
+        cluster.swarmpy("snapshot", "configure", *settings, seconds=120)
+        node_id = cluster.swarmpy("node", "inspect", "-f", "{{.ID}}", task["Node"]).stdout.strip()
+        cluster.swarmpy("snapshot", "create", "--detach")
+        kill_restic_of(node_id, repository)
+        assert locks_of(repository)
+        created = cluster.swarmpy("snapshot", "create", seconds=240)
+        assert ("not removed" in created.stderr, locks_of(repository)) == (False, [])
+
+        cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "10s")
+        cluster.kill(task["Node"], "node")
+        wait_until(
+            lambda: "before the loss" in cluster.swarmpy("service", "ls").stderr, 180, "there is advice"
+        )
+        print(advice := cluster.swarmpy("explain", "disk", check=False).stdout)
+        cluster.swarmpy(*re.search(r"run\s+'swarmpy ([^']+)'", advice)[1].split(), seconds=240)
+        cluster.wait_running("disk", 1)
+        size, blocks = map(int, shell("stat -c '%s %b' /data/image").split())
+        assert (size, blocks * 512, shell("head -c 5 /data/image")) == (512 << 20, 4096, "data\n")
+        assert "does not have that data" not in cluster.swarmpy("explain", "disk", check=False).stdout
 
 
 @pytest.mark.full
