@@ -69,7 +69,11 @@ def _known_snapshots(state: ClusterState, manifest: Manifest) -> Iterator[Change
         key = saved.name, saved.node_id
         blank = VolumeSnapshot(name=saved.name, node_id=saved.node_id, node_name=saved.node_name)
         entries[key] = replace(
-            entries.get(key, blank), taken_at=saved.taken_at, restic_id=saved.restic_id, size=saved.size
+            entries.get(key, blank),
+            taken_at=saved.taken_at,
+            restic_id=saved.restic_id,
+            size=saved.size,
+            directory=saved.directory,
         )
     yield Put(replace(last, volumes=tuple(entry for _, entry in sorted(entries.items()))))
 

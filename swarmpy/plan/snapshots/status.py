@@ -96,7 +96,11 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         if earlier is not None and earlier.node_id != record.node_id:
             since[key] = earlier.taken_at
             entries[key] = replace(
-                entries[key], taken_at=earlier.taken_at, restic_id=earlier.restic_id, size=earlier.size
+                entries[key],
+                taken_at=earlier.taken_at,
+                restic_id=earlier.restic_id,
+                size=earlier.size,
+                directory=earlier.directory,
             )
     failure = "; ".join(last.errors) if last is not None and not last.restic_id else ""
     deadlines = {time: overdue_at(settings, time) for time in set(since.values())}

@@ -49,7 +49,13 @@ class Cluster(VolumeHarness):
         )  # fmt: skip
         self.manifest = Manifest(id="s", cluster_id="c", taken_at=self.now, volumes=entries)
         known = tuple(
-            VolumeSnapshot(name=one.name, node_id=one.node_id, taken_at=one.taken_at, restic_id=one.restic_id)
+            VolumeSnapshot(
+                name=one.name,
+                node_id=one.node_id,
+                taken_at=one.taken_at,
+                restic_id=one.restic_id,
+                directory=one.node_name,
+            )
             for one in entries
         )
         self.put(Put(Snapshot(id="s", state="complete", restic_id="manifest", volumes=known)))
@@ -485,3 +491,4 @@ def test_moved_volume_keeps_its_last_snapshot(cluster, level):
         assert cluster.state.volume_on("data", f"node-{old}") is None
     protection = status.protections(cluster.now, cluster.state)["data", f"node-{home}"]
     assert (protection.health, protection.entry.restic_id) == ("ok", f"data@{old}")
+    assert protection.entry.directory == old, "where that restic snapshot is"
