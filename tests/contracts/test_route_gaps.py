@@ -141,8 +141,8 @@ async def test_what_the_proxy_answers_itself_does_not_wait(site):
 async def test_a_request_whose_client_has_left_is_not_passed_on(site):
     await site.apply({A: ""})
     assert (await site.curl("http://a.test/die", "-d", "x", "-m", "0.3")).status == 0
+    await site.apply({A: "t1"})  # HAProxy 3.0 notices only now
     await until_logged(site, 1)
-    await site.apply({A: "t1"})
     assert ((await site.get("a.test")).task, site.fatal) == ("t1", [])
     assert (await logged(site))[0][3] == "the client left"
 

@@ -134,3 +134,43 @@ def test_a_followed_log_has_each_request_once_although_a_daemon_restarts():
         assert any("w1" in text for _, text in seen), "the interruption is reported"
 
     site.run(scenario)
+
+
+@pytest.mark.parametrize("operation", ["update", "drain"])
+def test_requests_wait_through_a_gap_that_an_open_websocket_does_not_lengthen(operation):
+    site, waits = Site(), []
+
+    async def client():
+        clock = asyncio.get_running_loop().time
+        while True:
+            started = clock()
+            entry = await site.proxy("m1").request(HOST, seconds=0.1)
+            waits.append((entry.status, clock() - started))
+
+    def spec(mark):
+        raw = json.loads(service_spec("web", replicas=1, image=f"web:{mark}", mark=mark))
+        raw["Labels"][routes.LABEL] = f"{HOST},port=80,tls=off"
+        return json.dumps(raw | {"UpdateConfig": {"Order": "stop-first"}})
+
+    async def scenario():
+        await site.submit(c.CreateService(id="web", spec=spec("1")))
+        await asyncio.sleep(10)
+        state = await site.state()
+        [old] = state.tasks_of("web")
+        websocket = asyncio.ensure_future(site.proxy("m1").stream(HOST))
+        requests = asyncio.ensure_future(client())
+        if operation == "update":
+            version = state.services["web"].version
+            await site.submit(c.UpdateService(service="web", version=version, spec=spec("2")))
+        else:
+            node = state.nodes[old.node_id]
+            drained = json.dumps(json.loads(node.spec) | {"Availability": "drain"})
+            await site.submit(c.UpdateNode(node=node.id, version=node.version, spec=drained))
+        await asyncio.sleep(20)
+        requests.cancel()
+        assert websocket.done()
+        assert (await site.proxy("m1").request(HOST)).task_id not in ("", old.id)
+        assert {status for status, _ in waits} == {200}
+        assert 1 < max(seconds for _, seconds in waits) < 5
+
+    site.run(scenario)
