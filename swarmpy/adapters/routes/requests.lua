@@ -1,7 +1,8 @@
--- What HAProxy's configuration cannot express. Neither action runs for a request that a task takes and answers.
+-- What HAProxy's configuration cannot express. Neither action runs for a request that is served as usual.
 
 local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
-local MAX_HELD, MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD")), tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
+local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
+local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
 
 local function now_ms()
@@ -76,7 +77,7 @@ core.register_action("unanswered", { "tcp-res" }, function(txn, idle_seconds)
   if now_ms() + CLOCK_TOLERANCE_MS >= txn:get_var("txn.start") + tonumber(idle_seconds) * 1000 then
     pcall(fail, txn, 504, "idle-timeout", "Gateway timeout", "The application did not answer in time.")
   else
-    pcall(fail, txn, 502, "unanswered", "Bad gateway", "The application ended the connection without an answer.")
+    pcall(fail, txn, 502, "unanswered", "Bad gateway", "The application gave no answer.")
   end
   return act.INVALID -- counts the failure for the task; without pcall, `fail` would not return
 end, 1)
