@@ -18,7 +18,7 @@ import tarfile
 import tempfile
 import warnings
 from collections.abc import AsyncIterator, Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -39,6 +39,7 @@ from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read_frames
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
+from swarmpy.adapters.restic import keys, rclone
 from swarmpy.adapters.routes import access_log as proxy_log
 from swarmpy.adapters.routes import config as proxy_files
 from swarmpy.adapters.routes import runtime as proxy_runtime
@@ -93,7 +94,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.network import tunnels
-from swarmpy.model.objects import Blob, Cluster
+from swarmpy.model.objects import Blob, Cluster, Repository
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
@@ -1069,6 +1070,20 @@ def repository_locations(text: str) -> None:
         restic.check_location(text)
         if server := restic.sftp_server(text):  # these become words of restic's ssh command
             assert all(re.fullmatch(r"[\w:][\w.:@-]*", word) for word in (server.user, server.host))
+        repository = Repository(location=text, password="x", env=dict.fromkeys(restic.S3_KEYS, "x"))
+        with ExitStack() as files:
+            remote, _ = rclone.configure(files, repository)
+        assert remote.startswith((":s3:", ":sftp:", "/"))
+
+
+@target(st.tuples(st.lists(st.integers(0, 4), min_size=1, max_size=4), st.binary(max_size=80)))
+def pack_headers(drawn: tuple[list[int], bytes]) -> None:
+    (types, junk), nonce = drawn, bytes(16)
+    key = keys.MasterKey(msgspec.json.encode({"encrypt": bytes(32)}))
+    entries = b"".join(bytes([kind]).ljust(41 if kind > 1 else 37, b"\1") for kind in types)
+    header = nonce + keys._aes_ctr(bytes(32), nonce, entries) + bytes(16)
+    assert key.lists_only_trees(header) == (set(types) <= {1, 3})
+    key.lists_only_trees(junk)
 
 
 @target(_joined("last", "daily", "=", ",", "0", "7", " ", "²"))

@@ -507,3 +507,32 @@ def test_an_upgraded_cluster_whose_leader_lacks_rclone_still_takes_snapshots(db)
 
     db.gateway.check = missing
     db.run(scenario)
+
+
+def test_the_leader_clears_the_locks_of_a_volumes_repository(db):
+    async def repositories(storage, cluster_id):
+        found = await listed(storage, cluster_id)
+        return {key: dataclasses.replace(item, locked=True) for key, item in found.items()}
+
+    async def locks(repository):
+        return [lock for lock, location in held.items() if location == repository.location]
+
+    async def unlock(repository, lock):
+        if held.get(lock) == repository.location:
+            del held[lock]
+
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        location = f"/backups/{(await db.snapshot()).volumes[0].directory}"
+        ended, running = (Lock(hostname=process_name(db.nodes[db.source].id, key)) for key in "ab")
+        held.update({ended: location, running: location})
+        db.alive = [running]
+        await db.snapshot()
+        assert list(held) == [running]
+
+    held, listed = {}, db.gateway.repositories
+    db.gateway.repositories = repositories
+    db.locks = locks
+    db.unlock = unlock
+    db.run(scenario)
