@@ -9,7 +9,7 @@ from swarmpy.adapters.routes import runtime
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
 from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, self_signed
-from tests.contracts.test_routes import AT_ONCE, A, both, root, site
+from tests.contracts.test_routes import AT_ONCE, A, both, outcomes, root, site
 
 __all__ = ["site"]
 
@@ -70,6 +70,7 @@ async def test_a_request_waits_for_the_next_task(site, others):
     assert (await held).task == "t2"
     assert await logged(site) == [("/held", 200, "t2", "")]
     assert (await site.proxy.counters())["web"].stable.requests == 1
+    assert await outcomes(site, "t2") == (1, 0, 0), "the wait is not the new task's failure"
 
 
 @both
