@@ -27,6 +27,19 @@ _BUILD_PROGRESS = re.compile(r"Step \d| ---> |Removing intermediate|Successfully
 _TASK_FORMAT = "{{.Name}} {{.ID}} {{.Node}} {{.DesiredState}} {{.CurrentState}} {{.Error}}"
 
 
+@dataclass(frozen=True)
+class Restart:
+    """A database's task was replaced between these times."""
+
+    service: str
+    since: float
+    until: float
+
+    def explains(self, exchange: Exchange) -> bool:
+        overlaps = exchange.started <= self.until and self.since <= exchange.started + exchange.seconds
+        return overlaps and exchange.status == 503 and exchange.unavailable == self.service
+
+
 @dataclass
 class Step:
     """What happened during one step."""
@@ -34,14 +47,13 @@ class Step:
     name: str
     exchanges: list[Exchange] = field(default_factory=list)
     bad_releases: set[str] = field(default_factory=set)
-    restarted: set[str] = field(default_factory=set)
-    """The databases whose task was replaced."""
+    restarts: list[Restart] = field(default_factory=list)
 
     def is_bad_release_error(self, exchange: Exchange) -> bool:
         return exchange.status == 500 and exchange.release in self.bad_releases
 
     def is_database_error(self, exchange: Exchange) -> bool:
-        return exchange.status == 503 and exchange.unavailable in self.restarted
+        return any(restart.explains(exchange) for restart in self.restarts)
 
     def failures(self) -> list[Exchange]:
         """Return the failed requests that neither a bad release nor a restarting database accounts for."""
@@ -138,18 +150,25 @@ class Deployment:
         step = Step(name)
         self.steps.append(step)
         _log(f"step {name}")
-        databases = {service: self.tasks(service) for service in self.application.databases}
         try:
             yield step
             self._wait_until_working()
         finally:
             self.collect()
-            step.restarted = {service for service, tasks in databases.items() if self.tasks(service) != tasks}
             _log("\n".join(map(str, [step, *_first_and_last(step.failures())])))
             _log(self.cluster.swarmpy("stack", "ps", "--no-trunc", "--format", _TASK_FORMAT, STACK).stdout)
         if step.failures():
             pytest.fail(str(step))
-        assert not step.restarted or name == "drain", "only a drain may restart a database"
+
+    @contextmanager
+    def databases_may_restart(self) -> Iterator[None]:
+        """Allow errors for a database whose task is replaced within the block, until a write succeeds again."""
+        since = time.time()
+        before = {service: self.tasks(service) for service in self.application.databases}
+        yield
+        self._wait_for_write()
+        replaced = [service for service, tasks in before.items() if self.tasks(service) != tasks]
+        self.steps[-1].restarts += [Restart(service, since, time.time()) for service in replaced]
 
     def collect(self) -> list[Exchange]:
         """Add the requests so far to the current step, and return the new ones."""
@@ -173,22 +192,26 @@ class Deployment:
         assert notes
         assert [str(one) for one in notes if one.failed or one.release != self.good_releases[-1]] == []
 
-    def _wait_until_working(self) -> None:
-        """The schema is the expected one, a write succeeds, and the worker processes it."""
-        written: list[str] = []
+    def _wait_for_write(self) -> str:
+        """Return the key of a note that is written from now on."""
+        written: list[Exchange] = []
 
-        def writes() -> bool:
-            exchanges = [one for one in self.collect() if one.status == 201]
-            written.extend(one.request.rpartition("/")[2] for one in exchanges)
+        def is_acknowledged() -> bool:
+            written.extend(one for one in self.collect() if one.status == 201)
             return bool(written)
 
         self.collect()
-        wait_until(writes, 60, "a write is acknowledged")
+        wait_until(is_acknowledged, 60, "a write is acknowledged")
+        return written[-1].request.rpartition("/")[2]
+
+    def _wait_until_working(self) -> None:
+        """A write succeeds, the schema is the expected one, and the worker processes the write."""
+        key = self._wait_for_write()
         for answer in self.client.get("/"):
             assert not answer.failed, str(answer)
             assert json.loads(answer.body) == {"schema": self.schema}
         if self.application.has_worker:
-            page, preview = f"/previews/{written[-1]}", client.text_of(written[-1]).upper()
+            page, preview = f"/previews/{key}", client.text_of(key).upper()
             wait_until(
                 lambda: all(one.body == preview for one in self.client.get(page)),
                 60,

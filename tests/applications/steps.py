@@ -84,8 +84,9 @@ def drain(deployment: Deployment) -> None:
     """Drain each node in turn."""
     cluster, replicas = deployment.cluster, len(deployment.tasks())
     for node in cluster.managers + cluster.workers:
-        deployment.swarmpy("node", "update", "--availability", "drain", "--wait", node)
-        deployment.assert_serves()
+        with deployment.databases_may_restart():
+            deployment.swarmpy("node", "update", "--availability", "drain", "--wait", node)
+            deployment.assert_serves()
         assert len(deployment.tasks()) == replicas
         assert not cluster.engine("ps", "-q", "--filter", "label=com.docker.swarm.task.id", node=node).stdout
         deployment.swarmpy("node", "update", "--availability", "active", node)

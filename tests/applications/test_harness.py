@@ -9,7 +9,7 @@ import pytest
 
 from tests.applications import catalog
 from tests.applications.client import Exchange
-from tests.applications.deployment import Step
+from tests.applications.deployment import Restart, Step
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from tests.applications.deployment import Step
     [
         pytest.param(500, "bad", "", True, id="a bad release's error"),
         pytest.param(503, "good", "db", True, id="a restarting database"),
-        pytest.param(503, "good", "redis", False, id="a database that should be up"),
+        pytest.param(503, "good", "redis", False, id="a database that restarts only later"),
         pytest.param(500, "good", "", False, id="a good release's error"),
         pytest.param(404, "bad", "", False, id="a lost note"),
         pytest.param(503, "", "", False, id="the proxy's error"),
@@ -28,7 +28,9 @@ def test_an_error_is_judged_by_who_answered(
     status: int, release: str, unavailable: str, allowed: bool
 ) -> None:
     exchange = Exchange("GET /", "m1", 0, status=status, release=release, unavailable=unavailable)
-    step = Step("drain", [exchange], bad_releases={"bad"}, restarted={"db"})
+    step = Step(
+        "drain", [exchange], bad_releases={"bad"}, restarts=[Restart("db", 0, 1), Restart("redis", 5, 6)]
+    )
     assert step.failures() == ([] if allowed else [exchange])
 
 

@@ -1,8 +1,10 @@
 import redis
 from django.conf import settings
-from django.db import OperationalError
+from django.db import InterfaceError, OperationalError
 from django.http import HttpResponse
 from django.utils.deprecation import MiddlewareMixin
+
+CONNECTION_ERRORS = {"db": (OperationalError, InterfaceError), "redis": redis.ConnectionError}
 
 
 class ReleaseMiddleware(MiddlewareMixin):
@@ -13,7 +15,7 @@ class ReleaseMiddleware(MiddlewareMixin):
         return response
 
     def process_exception(self, request, exception):
-        for service, error in (("db", OperationalError), ("redis", redis.ConnectionError)):
+        for service, error in CONNECTION_ERRORS.items():
             if isinstance(exception, error):
                 return HttpResponse(str(exception), status=503, headers={"X-Unavailable": service})
         return None
