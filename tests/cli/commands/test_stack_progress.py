@@ -117,6 +117,22 @@ def test_a_failed_rollout_points_to_where_the_cause_is(monkeypatch, status, hint
         progress.wait_for_services(SimpleNamespace(call=lambda *_: reply), ["1"], quiet=True)
 
 
+@pytest.mark.parametrize(("state", "polls"), [("rollback_completed", 2), ("paused", 0)])
+def test_a_rollback_is_reported_once_every_node_has_applied_it(state, polls):
+    status = STARTING | UP | {"id": "1", "name": "a", "update": {"state": state, "message": state}}
+    behind = [["w1"], []]
+
+    def call(_method, _path, body):
+        if "Propagation" not in body:
+            return {"services": [status]}
+        nodes = {"nodes": 2, "behind": behind.pop(0), "failing_proxies": {}}
+        return {"propagation": {"version": 7, "ending_releases": [], **nodes}}
+
+    with pytest.raises(CommandError, match=state):
+        progress.wait_for_services(SimpleNamespace(call=call), ["1"], quiet=True)
+    assert len(behind) == 2 - polls
+
+
 @pytest.mark.parametrize(("cause", "explained"), [("exit code 0", True), ("exit code 3", False)])
 def test_a_service_that_keeps_exiting_with_0_is_told_how_to_run_once(monkeypatch, cause, explained):
     monkeypatch.setattr(progress, "MAX_SLOT_FAILURES", 1)

@@ -195,6 +195,12 @@ def _hint(status: dict[str, Any]) -> str:
     return f"see 'swarmpy service ps --no-trunc {name}' and 'service logs {name}'"
 
 
+def _was_undone(status: dict[str, Any]) -> bool:
+    """Return whether the command will say that the previous version serves again."""
+    is_aborted = (status.get("canary") or {}).get("state") == "aborted"
+    return is_aborted or (status["update"] or {}).get("state") == "rollback_completed"
+
+
 def wait_for_services(
     client: Client,
     ids: Iterable[str],
@@ -211,6 +217,7 @@ def wait_for_services(
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
     outcomes = {key: OutcomeReporter(writer.report, is_new) for key in waiting}
     failures: list[str] = []
+    undone = False
     try:
         while waiting:
             read = partial(client.call, "POST", "/swarmpy/v1/progress", {"Services": list(waiting)})
@@ -226,6 +233,7 @@ def wait_for_services(
                     outcomes[status["id"]].warnings(status)
                     outcomes[status["id"]].canary_end(client, status)
                 if rollout.failed:
+                    undone |= _was_undone(status)
                     outcomes[status["id"]].update_failure(client, status)
                     hint = "" if status.get("outage") else f"\n  {_hint(status)}"
                     failures.append(f"service {status['name']} {escape_control(rollout.text)}{hint}")
@@ -235,6 +243,8 @@ def wait_for_services(
             time.sleep(POLL_INTERVAL if waiting else 0)
         if not failures:
             wait_for_nodes(client, outcomes, writer.report)
+        elif undone:
+            wait_for_nodes(client, report=writer.report)
     except KeyboardInterrupt:
         writer.print_line("Operation continuing in background.")
         raise
