@@ -35,7 +35,7 @@ async def force_remove_containers(engine: Engine, cluster_id: str, node_id: str)
 
     async def try_remove(one: ObservedContainer) -> bool:
         try:
-            await engine.remove(one.id)
+            await engine.remove(one.id, keep_volumes=bool(one.image_volumes))
         except EngineError as error:
             logger.info(
                 "container removal after leaving the cluster failed: container=%s error=%s", one.name, error
@@ -73,7 +73,7 @@ async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
     async def stop_and_remove(one: ObservedContainer) -> None:
         try:
             await engine.stop(one.id, STOP_GRACE_PERIOD)
-            await engine.remove(one.id)
+            await engine.remove(one.id, keep_volumes=bool(one.image_volumes))
         except EngineError as error:
             logger.warning("cannot remove leftover task container: container=%s error=%s", one.name, error)
 

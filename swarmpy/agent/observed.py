@@ -40,6 +40,8 @@ def to_container(container: ObservedContainer) -> Container:
         started_at=container.started_at,
         ports=container.ports,
         image_volumes=container.image_volumes,
+        anonymous_volumes=container.anonymous_volumes,
+        image_id=container.image_id,
         exposed_ports=container.exposed_ports,
         unlimited_logs=is_unlimited(container.log_driver),
         written_volumes=container.written_volumes,

@@ -104,7 +104,7 @@ class VolumeStreams:
                 f"volume {volume.name} is in use by container {', '.join(users)}: remove that first"
             )
         for container in volume.containers:
-            await self._engine.remove(container.id)
+            await self._engine.remove(container.id, keep_volumes=True)  # its image's may be kept
         await self._volumes.remove(volume.name)
         logger.info("volume removed: volume=%s", volume.name)
         await channel.send({"end": True})

@@ -768,6 +768,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """Whether the running container's log file is never rotated."""
     answers: tuple[tuple[str, int], ...] = ()
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
+    reusable_volumes: tuple[tuple[str, str], ...] = ()
+    """(path, volume name) for those of `image_volumes` at which the image has no files."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):
@@ -909,6 +911,13 @@ class VolumeUser(StrictStruct, frozen=True, order=True, gc=False):
         return f"{self.service}.{self.slot}" if self.slot else self.service
 
 
+class ImageVolume(StrictStruct, frozen=True, gc=False):
+    """A path at which the image of a service, by name, declares a volume."""
+
+    service: str
+    path: str
+
+
 class VolumeHold(StrictStruct, frozen=True, gc=False):
     """A lease that keeps tasks off a volume until it is released or `until` (cluster time, ns)."""
 
@@ -1021,6 +1030,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """The IDs of the last nodes that had its data before a move or a restore."""
     dismissed: bool = False
     """Whether a user has chosen another copy since a slot last left this one."""
+    kept_for: ImageVolume | None = None
+    """Set if only an image declares it; see plan/volumes/kept.py."""
 
 
 class Blob(StrictStruct, frozen=True, gc=False):

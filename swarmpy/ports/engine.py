@@ -72,6 +72,9 @@ class ObservedContainer:
     """The names of the volumes that it mounts read-write."""
     image_volumes: tuple[str, ...] = ()
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
+    anonymous_volumes: tuple[tuple[str, str], ...] = ()
+    """(path, name) of the volumes that the Engine made for it, and would remove with it."""
+    image_id: str = ""
     exposed_ports: tuple[int, ...] = ()
     """Its exposed TCP ports, sorted."""
     log_driver: LogDriver = field(default_factory=LogDriver)
@@ -202,8 +205,8 @@ class Engine(Protocol):
         Does nothing if it is already stopped. Raises EngineError(missing=True).
         """
 
-    async def remove(self, container_id: str) -> None:
-        """Force-remove a container and its anonymous volumes, if it exists."""
+    async def remove(self, container_id: str, *, keep_volumes: bool = False) -> None:
+        """Force-remove a container if it exists and, without `keep_volumes`, its anonymous volumes."""
 
     def events(self) -> AsyncIterator[EngineEvent]:
         """Stream new container events. Ends or raises EngineUnavailableError if the Engine stops."""

@@ -71,6 +71,9 @@ class Volumes(Protocol):
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
 
+    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
+        """Return those of `paths` below which the image has a regular file that is not empty."""
+
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark, or None if it has no readable one."""
 

@@ -87,8 +87,8 @@ class SpyEngine(SimEngine):
     async def stop(self, container_id: str, grace_seconds: float) -> None:
         await self._record_call("stop", super().stop(container_id, grace_seconds))
 
-    async def remove(self, container_id: str) -> None:
-        await self._record_call("remove", super().remove(container_id))
+    async def remove(self, container_id: str, *, keep_volumes: bool = False) -> None:
+        await self._record_call("remove", super().remove(container_id, keep_volumes=keep_volumes))
 
 
 class FakeManager:

@@ -94,6 +94,8 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
             item["Name"] for item in inspected.get("Mounts") or () if item.get("RW") and item.get("Name")
         ),
         image_volumes=_image_volumes(inspected),
+        anonymous_volumes=_anonymous_volumes(inspected),
+        image_id=str(inspected.get("Image") or ""),
         exposed_ports=_exposed_ports((inspected.get("Config") or {}).get("ExposedPorts") or {}),
         log_driver=_log_driver((inspected.get("HostConfig") or {}).get("LogConfig") or {}),
         **_network_fields(inspected.get("NetworkSettings") or {}),
@@ -114,6 +116,13 @@ def _image_volumes(inspected: Mapping[str, Any]) -> tuple[str, ...]:
     volumes = (mount for mount in inspected.get("Mounts") or () if mount.get("Type") == "volume")
     paths = {posixpath.normpath(mount["Destination"]) for mount in volumes}
     return tuple(sorted(paths - {posixpath.normpath(mount["Target"]) for mount in requested}))
+
+
+def _anonymous_volumes(inspected: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
+    requested = {mount.get("Source") for mount in (inspected.get("HostConfig") or {}).get("Mounts") or ()}
+    volumes = (mount for mount in inspected.get("Mounts") or () if mount.get("Type") == "volume")
+    found = ((posixpath.normpath(mount["Destination"]), mount.get("Name")) for mount in volumes)
+    return tuple(sorted((path, name) for path, name in found if name and name not in requested))
 
 
 def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str, Any]]) -> dict[str, Any]:

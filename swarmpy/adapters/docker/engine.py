@@ -273,12 +273,11 @@ class DockerEngine:
         finally:
             self._task_cache.invalidate(container_id)
 
-    async def remove(self, container_id: str) -> None:
-        """Force-remove a container and its anonymous volumes, unless it is missing or already being
-        removed.
-        """
+    async def remove(self, container_id: str, *, keep_volumes: bool = False) -> None:
+        """Force-remove a container, unless it is missing or already being removed."""
+        query = {"v": int(not keep_volumes), "force": 1}
         try:
-            await self.client.request("DELETE", f"/containers/{container_id}", query={"v": 1, "force": 1})
+            await self.client.request("DELETE", f"/containers/{container_id}", query=query)
         except EngineError as error:
             if not error.missing and not (error.conflict and "already in progress" in str(error)):
                 raise

@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files, marks, rsync
+from swarmpy.adapters.volumes.image_files import ImageFiles
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
@@ -99,6 +100,7 @@ class EngineVolumes:
 
     def __init__(self, client: DockerClient) -> None:
         self._client = client
+        self._image_files = ImageFiles(client)
         self._staging: set[str] = set()
         """The staging volumes of imports in progress."""
 
@@ -146,6 +148,11 @@ class EngineVolumes:
         """Return whether the volume has no files."""
         with _volume_errors(f"read volume {volume.name}"):
             return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
+
+    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
+        """Return those of `paths` below which the image has a regular file that is not empty."""
+        with _volume_errors(f"read the volumes of image {image}"):
+            return await self._image_files.shipped_paths(image, paths)
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""
@@ -198,7 +205,8 @@ class EngineVolumes:
                 logger.warning("cannot remove staging volume: volume=%s error=%s", name, error)
 
     async def remove_abandoned(self) -> None:
-        """Remove the staging volumes that no import in progress uses."""
+        """Remove the staging volumes that no import in progress uses, and what probes of images left."""
+        await self._image_files.remove_abandoned()
         for item in await self._list(label=[STAGING_LABEL]):
             if item["Name"] not in self._staging:
                 await self.remove(item["Name"])

@@ -105,6 +105,17 @@ def is_empty(directory: Path) -> bool:
         return next(entries, None) is None
 
 
+def has_content(directory: Path) -> bool:
+    """Return whether there is a regular file below the directory that is not empty. Raises OSError."""
+    with os.scandir(directory) as entries:
+        return any(
+            has_content(Path(entry.path))
+            if entry.is_dir(follow_symlinks=False)
+            else entry.is_file(follow_symlinks=False) and entry.stat().st_size > 0
+            for entry in entries
+        )
+
+
 def replace_directory(source: Path, target: Path, *, overwrite: bool) -> None:
     """Move `source` to `target`, atomically and durably. Blocks, and raises OSError.
 

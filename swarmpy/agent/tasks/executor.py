@@ -17,11 +17,21 @@ from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.images import untracked
 from swarmpy.agent.tasks.log_rotation import LogRotation
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
-from swarmpy.plan.agent.tasks import publishing
+from swarmpy.model.streams.volumes import MarkParams
+from swarmpy.plan.agent.tasks import image_volumes, publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
-from swarmpy.plan.agent.tasks.model import Create, EngineAction, Pull, Remove, Start, Stop
+from swarmpy.plan.agent.tasks.model import Create, InspectImage, Pull, Remove, Start, Stop
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
-from swarmpy.ports import Engine, EngineError, NameConflictError, Sockets, TaskMounts, VolumeError, Volumes
+from swarmpy.ports import (
+    Engine,
+    EngineError,
+    EngineUnavailableError,
+    NameConflictError,
+    Sockets,
+    TaskMounts,
+    VolumeError,
+    Volumes,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +78,7 @@ class TaskExecutor:
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
-    async def execute(self, action: EngineAction) -> str:
+    async def execute(self, action: Pull | Create | Start | Stop | Remove) -> str:
         """Execute `action` and return the ID of the container that it creates, the name of the image that it
         pulls, or "".
 
@@ -85,20 +95,44 @@ class TaskExecutor:
                             pass  # no earlier start is still queued
                     return await self._create(action)
             case Start():
-                await self._mark_volumes(action)
+                await self._mark_volumes(action.marks)
                 async with self._starts.acquire():
                     if action.mounts is not None:
                         await self._prepare_mounts(action.key, action.mounts)
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)
+            case Remove() if action.kept:
+                await self._remove_keeping_volumes(action)
             case Remove():
                 await self._engine.remove(action.container_id)
         return ""
 
-    async def _mark_volumes(self, action: Start) -> None:
-        """A mark matters only after a restore, so a task also starts if it cannot be written."""
-        for item in action.marks:
+    async def shipped_paths(self, action: InspectImage) -> frozenset[str]:
+        """Return the paths at which the image has files. If that cannot be told, data is kept rather than
+        lost. Raises EngineUnavailableError.
+        """
+        if self._volumes is None:
+            return frozenset()
+        try:
+            return await self._volumes.shipped_paths(action.image, action.paths)
+        except EngineUnavailableError:
+            raise
+        except (EngineError, VolumeError) as error:
+            logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image, error)
+            return frozenset()
+
+    async def _remove_keeping_volumes(self, action: Remove) -> None:
+        await self._mark_volumes(action.kept)
+        await self._engine.remove(action.container_id, keep_volumes=True)
+        for name in action.discarded:
+            with suppress(EngineError):  # in use, which the Engine too would ignore
+                if self._volumes is not None:
+                    await self._volumes.remove(name)
+
+    async def _mark_volumes(self, marks: tuple[MarkParams, ...]) -> None:
+        """No task needs a mark, so it also starts if one cannot be written."""
+        for item in marks:
             try:
                 if self._volumes is not None:
                     await self._volumes.write_mark(item.name, item.mark)
@@ -111,6 +145,9 @@ class TaskExecutor:
         If a connection fails, the container is removed so that the next attempt starts clean.
         """
         config = await self._devices.grant(await self._resolve_interfaces(action.config), action.devices)
+        if paths := image_volumes.kept_paths(config):
+            shipped = await self.shipped_paths(InspectImage(action.key, config["Image"], paths))
+            config = image_volumes.without_mounts(config, shipped)
         if action.rotate_logs and self.log_rotation:
             config = await self.log_rotation.apply(config)
         if action.mounts is not None:

@@ -42,6 +42,7 @@ from swarmpy.plan.agent.tasks.model import (
     Create,
     EngineAction,
     Forget,
+    InspectImage,
     LocalTask,
     Pull,
     Remove,
@@ -408,7 +409,7 @@ class Worker:
                 interruptible=frozenset(
                     key
                     for key, (_, action) in self._in_flight.items()
-                    if isinstance(action, Pull) or key in self._executor.stalled_creates
+                    if isinstance(action, Pull | InspectImage) or key in self._executor.stalled_creates
                 ),
                 networks=self._network.local_networks(),
                 booted_at=self._clock.boot_time(),
@@ -457,6 +458,10 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
+            if isinstance(action, InspectImage):
+                self._update_task(action.key, shipped_paths=await self._executor.shipped_paths(action))
+                needs_poll = False
+                return
             result = await self._executor.execute(action)
             if isinstance(action, Pull):
                 self._update_task(action.key, prepared=True, image=result)
@@ -500,7 +505,9 @@ class Worker:
                 )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
-        if (local := self.tasks.get(action.key)) is not None:
+        if isinstance(action, InspectImage):  # that must not stop a task that runs
+            self._update_task(action.key, shipped_paths=frozenset())
+        elif (local := self.tasks.get(action.key)) is not None:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
             )
@@ -510,7 +517,7 @@ class Worker:
         if local is not None and local.status.state is TaskState.PREPARING:
             self._dispatch(Report(key, replace(local.status, message=message)))
 
-    def _update_task(self, key: str, **changes: bool | str) -> None:
+    def _update_task(self, key: str, **changes: object) -> None:
         local = self.tasks.get(key)
         if local is not None:
             self.tasks[key] = replace(local, **changes)

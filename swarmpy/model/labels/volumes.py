@@ -8,3 +8,5 @@ AUTO, PREFERRED, REQUIRED, NONE = DEFAULTS = ("auto", "preferred", "required", "
 """The values that can be a cluster's default."""
 SHARED = "shared"
 AFFINITIES = (*DEFAULTS, SHARED)
+IMAGE_PATH_LABEL = "io.swarmpy.image-volume"
+"""Label in a task's mount of a volume that only the image declares. Its value is the path."""

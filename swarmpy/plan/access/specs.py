@@ -25,6 +25,7 @@ from swarmpy.plan.access import fields
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.releases.specs import text_of
+from swarmpy.plan.volumes.anonymous import without_names
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.snapshot import ClusterState
 
@@ -188,7 +189,7 @@ def check_task_access(state: ClusterState, user: User, task: Task) -> None:
 
 def _powers(owner: Owner, service: Service, tasks: Iterable[Task]) -> list[Need]:
     """Return the powerful settings without a grant in the service, and in tasks that may be older than it."""
-    templates = {task.template: task.view for task in tasks}.values()
+    templates = {task.template: without_names(task.view) for task in tasks}.values()
     running = (ServiceSpec(name=service.name, task_template=template) for template in templates)
     needed = (need for spec in (*running, *specs_of(service)) for need in fields.needs(owner, spec))
     return [need for need in needed if _is_powerful(need)]

@@ -6,6 +6,8 @@ dropped, because reports are retransmitted and can race with newer decisions.
 
 from __future__ import annotations
 
+import posixpath
+
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReportTasks, Result
@@ -30,6 +32,8 @@ TASK_OVERHEAD_BYTES = 1_000
 """Estimated size of a task, excluding its template."""
 MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH = 4, 200
 """What is stored of the volumes that a task's image declares."""
+MAX_KEPT_VOLUMES = 16
+"""How many of them a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
 
@@ -84,8 +88,18 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.image_volumes:
         paths = status.image_volumes[:MAX_IMAGE_VOLUMES]
         status = replace(status, image_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))
+    if status.reusable_volumes:
+        valid = (item for item in status.reusable_volumes[:MAX_KEPT_VOLUMES] if _can_be_mounted(*item))
+        status = replace(status, reusable_volumes=tuple(dict(valid).items()))
     updated = apply_status(now, task, status)
     return updated if updated.status != task.status else None
+
+
+def _can_be_mounted(path: str, name: str) -> bool:
+    """The Engine makes up the names of volumes as it does the IDs of containers."""
+    is_path = path.startswith("/") and path != "/" and path == posixpath.normpath(path) and path.isprintable()
+    is_name = len(name) == 64 and is_container_id(name)
+    return is_path and is_name and len(path) <= MAX_PATH_LENGTH and "{{" not in path
 
 
 def apply_status(now: int, task: Task, status: TaskStatus) -> Task:

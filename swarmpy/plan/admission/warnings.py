@@ -14,7 +14,6 @@ from swarmpy.plan.admission.single_writer import scaling_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
-from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import image_volumes
@@ -45,15 +44,6 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
     return warnings
 
 
-def _lost_image_volumes(state: ClusterState, old: Service | None, new: Service) -> list[str]:
-    """Return a warning if the update replaces tasks that keep data in a volume of their image."""
-    if old is None or old.spec_version == new.spec_version:
-        return []
-    running = image_volumes.running_with_image_volumes(state, old)
-    replaced = [task for task in running if is_dirty(new, task, state.nodes.get(task.node_id))]
-    return [image_volumes.loss_warning(new, replaced)] if replaced else []
-
-
 def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
     if not new.view.routes:
         return ()
@@ -70,7 +60,7 @@ CHECKS: tuple[Check, ...] = (
     volume_warnings,
     sharing_warnings,
     scaling_warnings,
-    _lost_image_volumes,
+    image_volumes.update_warnings,
     dependency_warnings,
     _route_warnings,
     canary_warnings,

@@ -20,7 +20,7 @@ from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.volumes import anonymous
+from swarmpy.plan.volumes import anonymous, kept
 from swarmpy.plan.volumes.affinity import is_automatic
 from swarmpy.state.snapshot import ClusterState
 
@@ -151,6 +151,8 @@ def new_task(
     job = service.view.mode.api_name if service.view.is_job else ""
     if '"Mounts"' in template and not job and is_automatic(state, service):
         template = anonymous.with_names(template, service.name)
+    if isinstance(slot_key, int):
+        template = kept.with_kept_volumes(state, service, slot_key, template)
     task_id, count = "", 0
     while not task_id or task_id in state.tasks:
         task_id = ids.derive_id(service.id, slot_key, state.version, now, origin, count)

@@ -31,6 +31,7 @@ from swarmpy.plan.pipeline.work_queue import Timers, WorkQueue
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
+from swarmpy.plan.volumes.kept import unmounted_volumes
 from swarmpy.plan.volumes.mounts import is_moving
 from swarmpy.plan.volumes.records import is_unrecorded
 from swarmpy.state.changes import Change, Put
@@ -74,7 +75,7 @@ class PlannerCache:
         """IDs of the nodes to process."""
         self.node_set = NodeSet(self._failed_tasks)
         self.unrecorded: dict[str, Task] = {}
-        """Tasks that ran and whose named volumes are not on record yet, by ID."""
+        """Tasks that ran and whose volumes, or those of their image, are not on record, by ID."""
         self._state = ClusterState()
         self._ingress_key: object = None
         self._usable_nodes: set[str] = set()
@@ -280,7 +281,7 @@ class PlannerCache:
             task = after or before
             if task is None or before is after:
                 continue
-            if after is not None and is_unrecorded(after):
+            if after is not None and (is_unrecorded(after) or unmounted_volumes(after)):
                 self.unrecorded[key] = after
             elif self.unrecorded:
                 self.unrecorded.pop(key, None)

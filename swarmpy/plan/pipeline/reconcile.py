@@ -39,7 +39,7 @@ from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volumes import holds, inference, records, relocation
+from swarmpy.plan.volumes import holds, inference, kept, records, relocation
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
@@ -256,6 +256,7 @@ STEPS = (
     Step(node=liveness.check_node),
     Step(removed_node=liveness.orphan_removed_node_tasks),
     Step(cluster=standalone.plan),
+    Step(unrecorded=kept.plan),
     Step(unrecorded=records.record),
     Step(cluster=records.drop_lost),
     Step(cluster=release.plan),

@@ -15,6 +15,7 @@ from swarmpy.plan.problems import (
     traffic,
     tunnels,
     users,
+    volumes,
 )
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
@@ -35,6 +36,7 @@ PROBLEMS: tuple[Source, ...] = (
     certificates.identity_problems,
     snapshots.snapshot_problems,
     restores.restore_problems,
+    volumes.left_volume_problems,
     users.user_problems,
     receivers.receiver_problems,
 )

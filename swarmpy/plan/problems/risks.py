@@ -17,6 +17,7 @@ from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.snapshots.schedule import settings_of
 from swarmpy.plan.snapshots.selection import excluded_by_mounts
 from swarmpy.plan.snapshots.status import protections
+from swarmpy.plan.volumes import image_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.divergence import Divergence, divergences
 from swarmpy.plan.volumes.inference import common_volumes, separate_volumes, stays_at_one
@@ -95,6 +96,20 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
             detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
             yield _of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
+
+
+def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
+    """Yield the services with one replica that have data where only their image declares a volume."""
+    for service in filter(has_one_replica, facts.state.services):
+        for task in image_volumes.running_tasks(facts.state, service)[:1]:
+            kept = image_volumes.kept_paths(task)
+            lost = {path for path, _ in task.status.reusable_volumes} - kept
+            if lost:
+                detail = f"its data in {listed(lost)} is lost whenever its task is replaced"
+            else:
+                detail = image_volumes.describe_kept(kept)
+            if lost or kept:
+                yield _of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
 
 
 def unshared_volumes(facts: Facts) -> Iterator[Problem]:
@@ -207,6 +222,7 @@ RISKS: tuple[Source, ...] = (
     mixed_versions,
     replicas_on_one_node,
     unsafe_affinity,
+    unnamed_volumes,
     unshared_volumes,
     diverged_volumes,
     unsaved_volumes,

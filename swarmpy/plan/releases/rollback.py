@@ -18,6 +18,7 @@ from swarmpy.plan.releases import history, specs
 from swarmpy.plan.stack import Stack, StackError, Step, networks, services
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import owned
+from swarmpy.plan.volumes.image_volumes import unkept_paths
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -99,7 +100,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     if _runs_once(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
-    elif anonymous or any(task.status.image_volumes for task in draft.state.tasks_of(service.id)):
+    elif anonymous or any(map(unkept_paths, draft.state.tasks_of(service.id))):
         message = (
             "was added later and keeps running, because its anonymous volume would be deleted: "
             f"'swarmpy service rm {service.name}' removes both"

@@ -263,9 +263,12 @@ class VolumePlacement:
     def _choice(self, task: Task, service: Service | None) -> Choice | None:
         state, unusable = self._state, self._unusable(task)
         group = sharing.sharing_group(state, service)[1:] if service is not None else []
-        if not unusable and not group and not shared.followed_volumes(state, service, task):
+        from_image = (name for name, item in task_volumes(state, task, "").items() if item.image_path)
+        outdated = {item.node_id for name in from_image for item in state.volumes_named(name)}
+        if not (unusable or group or outdated or shared.followed_volumes(state, service, task)):
             return None
-        allowed = favoured = frozenset(state.nodes.rows.keys() - unusable.keys())
+        allowed = frozenset(state.nodes.rows.keys() - unusable.keys())
+        favoured = allowed - outdated or allowed
         for other in group:
             expressions = other.view.task_template.placement.constraints
             fitting = {key for key in favoured if constraints.node_matches(expressions, state.nodes[key])}
@@ -290,7 +293,7 @@ class VolumePlacement:
                     "create it in the same way on a node that can run the task, or define it in the mount",
                 )
                 unusable |= dict.fromkeys(state.nodes.rows.keys() - defined, wait)
-            for item in copies if is_local(requested) else ():
+            for item in copies if is_local(requested) and not requested.image_path else ():
                 if writer := _single_writer_of(state, service, task, item):
                     unusable[item.node_id] = Wait(
                         f"{waits.located(state, [name], item.node_id)}, which belongs to {writer.name}",

@@ -14,6 +14,7 @@ from swarmpy.model.snapshots import is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.snapshots.status import Key, volume_entries
+from swarmpy.plan.volumes.kept import kept_volumes
 from swarmpy.plan.volumes.mounts import NamedVolume, is_local, requested_volume, task_volumes
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.state.snapshot import ClusterState
@@ -58,13 +59,16 @@ def needing_command(state: ClusterState, node_id: str) -> set[str]:
 
 
 def excluded_by_mounts(state: ClusterState) -> set[str]:
-    """Return the volumes whose mount has the label. The Engine keeps only those of a volume's creation."""
+    """Return the volumes whose mount has the label, because the Engine keeps only those of a volume's
+    creation, and those that only an image declares.
+    """
+    from_images = {volume.name for volume in kept_volumes(state)}
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
     for task in state.tasks:  # for the names that are templates
         if task.desired <= TaskState.RUNNING:
             mounts += task_volumes(state, task, task.node_id).values()
-    return {mount.name for mount in mounts if is_excluded(mount.labels)}
+    return {mount.name for mount in mounts if is_excluded(mount.labels)} | from_images
 
 
 def select(

@@ -19,6 +19,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.stack.draft import Draft
 from swarmpy.plan.stack.model import StackError, Survey
 from swarmpy.plan.stack.networks import changed_settings
+from swarmpy.plan.volumes.kept import mounted_paths
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Delete
 
@@ -76,9 +77,10 @@ def _check_removable(draft: Draft, service: Service, survey: Survey) -> None:
         node, problem = node_name(draft.state, task.node_id), ""
         mounts = task.view.container.mounts
         declared = [mount.target for mount in mounts if mount.type in ("", "volume") and not mount.source]
+        from_image = sorted(set(survey.image_volumes.get(task.id, ())) - mounted_paths(task.template))
         if _is_stranded(draft, task):
             problem = f"node {node} is down and may still run its task; bring the node back, or remove it"
-        elif task.status.container_id and (paths := [*declared, *survey.image_volumes.get(task.id, ())]):
+        elif task.status.container_id and (paths := [*declared, *from_image]):
             problem = (
                 f"that would delete its anonymous volume at {paths[0]} on node {node}; save what you need "
                 f"from it, run 'swarmpy service rm {service.name}', and deploy again"

@@ -13,7 +13,7 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from swarmpy.model.specs import Mount, TaskTemplate, VolumeOptions, compact_json, template_view
-from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_local, requested_volume
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_from_image, is_local, requested_volume
 
 MAX_PATH_LENGTH = 40
 """Characters of the mount's path that appear in a name."""
@@ -43,11 +43,11 @@ def with_names(template: str, service_name: str) -> str:
 
 
 def without_names(template: TaskTemplate) -> TaskTemplate:
-    """Undo `with_names`, in a form that is only for comparing templates."""
-    mounts = tuple(map(_without_name, template.container.mounts))
-    return (
-        replace(template, container_spec=replace(template.container, mounts=mounts)) if mounts else template
-    )
+    """Undo `with_names` and `kept.with_mounts`, in a form that is only for comparing templates."""
+    if not template.container.mounts:
+        return template
+    mounts = tuple(_without_name(mount) for mount in template.container.mounts if not is_from_image(mount))
+    return replace(template, container_spec=replace(template.container, mounts=mounts))
 
 
 def _without_name(mount: Mount) -> Mount:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
@@ -52,6 +53,9 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
         shared = _owners_copies(state, service, task, requested)
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
             sources[name] = copies
+    optional = _take_image_volumes(state, task, service, sources)
+    if not sources:
+        sources, optional = optional, {}
     by_node: dict[str, list[Volume]] = {}
     for volume in (item for copies in sources.values() for item in copies):
         by_node.setdefault(volume.node_id, []).append(volume)
@@ -71,7 +75,22 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
         for name, copies in sources.items()
         if len(copies) > 1 and (name in followed or not _in_use(state, copies))
     )
-    return Home(best, tuple(by_node[best]), tuple(absent), tuple(next(undecided, ())))
+    beside = (item for copies in optional.values() for item in copies if item.node_id == best)
+    return Home(best, (*by_node[best], *beside), tuple(absent), tuple(next(undecided, ())))
+
+
+def _take_image_volumes(
+    state: ClusterState, task: Task, service: Service | None, sources: dict[str, list[Volume]]
+) -> dict[str, list[Volume]]:
+    """Remove from `sources` the volumes that only the image declares, and return those whose node is not
+    lost. Nobody asked for them, so they never outweigh other volumes, and no task waits for a lost one.
+    """
+    taken = {}
+    for name, requested in task_volumes(state, task, "", service).items():
+        copies = sources.pop(name, []) if requested.image_path else []
+        if reachable := [item for item in copies if is_reachable(state.nodes.get(item.node_id))]:
+            taken[name] = reachable
+    return taken
 
 
 def home_node_id(state: ClusterState, service: Service, task: Task) -> str:

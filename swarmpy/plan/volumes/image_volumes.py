@@ -1,4 +1,4 @@
-"""Warnings about data in volumes that only an image declares (`VOLUME`). Each task gets new, empty ones."""
+"""Warnings about data in volumes that only an image declares (`VOLUME`), whether kept.py keeps it or not."""
 
 from __future__ import annotations
 
@@ -7,30 +7,76 @@ from collections.abc import Iterable
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.orchestrator.slots import is_dirty, new_task
+from swarmpy.plan.volumes.kept import applies_to, mounted_paths
+from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
 from swarmpy.state.snapshot import ClusterState
 
+NAME_IT = "mount a named volume there, or a tmpfs if the data is disposable"
 
-def running_with_image_volumes(state: ClusterState, service: Service) -> list[Task]:
-    """Return the service's running tasks that have such volumes. A job is not expected to keep data."""
+
+def kept_paths(task: Task) -> set[str]:
+    """Return the paths of the task's image volumes that outlast it."""
+    return {mount.target for mount in volume_mounts(task.template) if is_from_image(mount)}
+
+
+def unkept_paths(task: Task) -> set[str]:
+    """Return the paths of the task's image volumes that are deleted with it."""
+    return set(task.status.image_volumes) - mounted_paths(task.template)
+
+
+def describe_kept(paths: Iterable[str]) -> str:
+    """Say what becomes of a service's data at these paths."""
+    return (
+        f"only its image declares a volume at {', '.join(sorted(paths))}, which is kept through updates and "
+        "drains, but is in no snapshot and starts empty if its node is lost"
+    )
+
+
+def running_tasks(state: ClusterState, service: Service) -> list[Task]:
+    """Return the service's running tasks, unless it is a job, which is not expected to keep data."""
     tasks = () if service.view.is_job else (state.task_map_of(service.id) or {}).values()
-    return [task for task in tasks if task.status.image_volumes and task.status.state is TaskState.RUNNING]
+    return [task for task in tasks if task.status.state is TaskState.RUNNING]
 
 
 def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
-    """Return a warning if tasks of the service's current spec keep data in such volumes."""
-    running = running_with_image_volumes(state, service)
-    paths = _paths(task for task in running if task.spec_version == service.spec_version)
-    if not paths:
+    """Return warnings if tasks of the service's current spec got such volumes from the Engine. A task that
+    has taken them over did not, so for kept ones this is said on the first deployment.
+    """
+    running = (task for task in running_tasks(state, service) if task.status.image_volumes)
+    lost, kept, warnings = set[str](), set[str](), []
+    for task in (task for task in running if task.spec_version == service.spec_version):
+        from_image = kept_paths(task) if applies_to(state, service) else set()
+        kept |= from_image.intersection(task.status.image_volumes)
+        lost |= set(task.status.image_volumes) - from_image
+    if lost:
+        warnings.append(
+            f"service {service.name} loses the data in {', '.join(sorted(lost))} whenever a task is "
+            f"replaced, because only its image declares a volume there: {_remedy(min(lost))}"
+        )
+    if kept:
+        warnings.append(f"service {service.name}: {describe_kept(kept)}: {NAME_IT}")
+    return warnings
+
+
+def update_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Return a warning if the update replaces tasks whose successors lack the data in such volumes."""
+    if old is None or old.spec_version == new.spec_version:
         return []
-    return [
-        f"service {service.name} loses the data in {', '.join(paths)} whenever a task is replaced, because "
-        f"only its image declares a volume there: {_remedy(paths[0])}"
-    ]
+    losses: list[tuple[Task, set[str]]] = []
+    for task in running_tasks(state, old):
+        paths = unkept_paths(task)
+        if kept := kept_paths(task):
+            successor = new_task(state.at, state, new, task.slot_key, origin="volume")
+            paths |= kept - mounted_paths(successor.template)
+        if paths and is_dirty(new, task, state.nodes.get(task.node_id)):
+            losses.append((task, paths))
+    return [_loss_warning(new, losses)] if losses else []
 
 
-def loss_warning(service: Service, replaced: list[Task]) -> str:
-    """Return the warning for an update to `service` that replaces these tasks."""
-    paths, task = _paths(replaced), min(replaced, key=lambda item: (item.slot, item.id))
+def _loss_warning(service: Service, losses: list[tuple[Task, set[str]]]) -> str:
+    paths = sorted({path for _, lost in losses for path in lost})
+    task = min((task for task, _ in losses), key=lambda item: (item.slot, item.id))
     mounted = {posixpath.normpath(mount.target) for mount in service.view.task_template.container.mounts}
     unmounted = [path for path in paths if path not in mounted]
     return (
@@ -38,10 +84,6 @@ def loss_warning(service: Service, replaced: list[Task]) -> str:
         f"volume there. Until task {task.name} leaves the task history, 'docker cp {task.name}:{paths[0]} "
         f"DIRECTORY' on its node saves it" + (f". From now on, {_remedy(unmounted[0])}" if unmounted else "")
     )
-
-
-def _paths(tasks: Iterable[Task]) -> list[str]:
-    return sorted({path for task in tasks for path in task.status.image_volumes})
 
 
 def _remedy(path: str) -> str:

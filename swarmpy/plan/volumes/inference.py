@@ -89,7 +89,7 @@ def common_volumes(state: ClusterState, service: Service) -> dict[str, NamedVolu
     """Return the volumes that all tasks of the service mount under one name, on any node."""
     first = task_volumes(state, _sample(state, service, 1), "a", service)
     second = task_volumes(state, _sample(state, service, 2), "b", service)
-    return {name: volume for name, volume in first.items() if name in second}
+    return {name: volume for name, volume in first.items() if name in second and not volume.image_path}
 
 
 def written_volumes(state: ClusterState, service: Service) -> set[str]:

@@ -8,6 +8,7 @@ from functools import lru_cache
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.ids import ID_LENGTH, volume_id
+from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
@@ -36,6 +37,11 @@ class NamedVolume:
     """Whether a stack file defines it. A stack's other volumes are external."""
     labels: Mapping[str, str] = field(default_factory=dict, compare=False)
 
+    @property
+    def image_path(self) -> str:
+        """Its path if only the image declares it, or else ""."""
+        return self.labels.get(IMAGE_PATH_LABEL, "")
+
 
 def is_local(volume: NamedVolume | Volume) -> bool:
     """Return whether the volume keeps its data on the node, in the Engine's directory, a bound one or a
@@ -61,9 +67,14 @@ def requested_volume(mount: Mount) -> NamedVolume:
     config = mount.volume_options.driver_config if mount.volume_options else None
     driver = config.name.removesuffix(":latest") if config else ""
     labels = mount.volume_options.labels if mount.volume_options else {}
-    in_stack = STACK_LABEL in labels or ANONYMOUS_LABEL in labels
+    in_stack = STACK_LABEL in labels or ANONYMOUS_LABEL in labels or IMAGE_PATH_LABEL in labels
     options = config.options if config else {}
     return NamedVolume(mount.source, driver or "local", options, not mount.read_only, in_stack, labels)
+
+
+def is_from_image(mount: Mount) -> bool:
+    """Return whether the mount was added to a task for a volume that only the image declares."""
+    return mount.volume_options is not None and IMAGE_PATH_LABEL in mount.volume_options.labels
 
 
 def is_plain(volume: NamedVolume | Volume) -> bool:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Task, Volume, VolumeUser
+from swarmpy.model.objects import ImageVolume, Task, Volume, VolumeUser
 from swarmpy.plan import features
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -56,13 +56,14 @@ def is_unrecorded(task: Task) -> bool:
 
 def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit: int) -> Plan:
     """Record the volumes of the oldest `limit` unrecorded tasks, then mark those tasks."""
-    if not unrecorded:
+    due = list(filter(is_unrecorded, unrecorded.values()))
+    if not due:
         return EMPTY_PLAN
     try:
         changes = features.require(state, [features.VOLUMES])
     except FailedPrecondition:
         return EMPTY_PLAN
-    tasks = nsmallest(limit, unrecorded.values(), key=attrgetter("created_at", "id"))
+    tasks = nsmallest(limit, due, key=attrgetter("created_at", "id"))
     recorder = _Recorder(state, {task.service_id for task in tasks})
     for task in tasks:
         recorder.add(task)
@@ -72,7 +73,7 @@ def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit:
         if volume != state.volumes.get(volume.id)
     ]
     changes += [Put(replace(task, volumes_recorded=True), "its volumes were recorded") for task in tasks]
-    return Plan(tuple(changes), now if len(unrecorded) > limit else None)
+    return Plan(tuple(changes), now if len(due) > limit else None)
 
 
 class _Recorder:
@@ -105,6 +106,8 @@ class _Recorder:
             )
             if features.is_in_use(state, features.VOLUME_SURVEYS):
                 volume = replace(volume, unwritten=is_unwritten and not requested.writable)
+            if requested.image_path and features.is_in_use(state, features.IMAGE_VOLUMES):
+                volume = replace(volume, kept_for=ImageVolume(task.service_name, requested.image_path))
             if is_local(volume) and not self._is_superseded(task, name):
                 volume = self._claim(task, volume, old_copy=old_copy)
                 volume = _note_single_writer(state, task, volume) if requested.writable else volume
@@ -214,13 +217,16 @@ def drop_lost(_now: int, state: ClusterState) -> Plan:
         Delete("volume", volume.id, "its node was removed")
         for node_id in state.removed_nodes_with_volumes()
         for volume in state.volumes_on(node_id)
-        if volume.restore is None and not any(_is_required_by(state, user) for user in volume.users)
+        if volume.restore is None and not any(_is_required_by(state, volume, user) for user in volume.users)
     ))  # fmt: skip
 
 
-def _is_required_by(state: ClusterState, user: VolumeUser) -> bool:
+def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bool:
     """A removed service counts under `auto`, because its stack may be deployed again."""
     service = state.service_named(user.service)
     if service is None or not user.slot:
-        return bool(user.slot) and affinity_of(state, None) == AUTO
+        return bool(user.slot) and not volume.kept_for and affinity_of(state, None) == AUTO
+    mounts = service.view.task_template.container.mounts
+    if volume.kept_for and all(mount.source != volume.name for mount in mounts):
+        return False
     return is_pinned(state, service, new_task(state.at, state, service, user.slot, origin="volume"))

@@ -178,8 +178,8 @@ class SimEngine:
         wait = await daemon.request(terminate)
         await daemon.request(lambda: None, wait, wait)
 
-    async def remove(self, container_id: str) -> None:
-        """Force-remove a container."""
+    async def remove(self, container_id: str, *, keep_volumes: bool = False) -> None:
+        """Force-remove a container. Its anonymous volumes have no content to keep."""
         await self.daemon.request(lambda: self.daemon.delete(container_id))
 
     async def events(self) -> AsyncIterator[EngineEvent]:

@@ -141,6 +141,10 @@ class SimVolumes:
         """Return whether the volume has no content."""
         return not self._storage.content[volume.name]
 
+    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
+        """Return nothing, because a simulated image has no files."""
+        return frozenset()
+
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""
         return self._storage.marks.get(volume.name)

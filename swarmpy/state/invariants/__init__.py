@@ -234,7 +234,9 @@ def _desired_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
 
 def _task_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
     for before, after in _changed_tasks(old, new):
-        if (before.service_id, before.slot, before.template, before.spec_version, before.created_at) != (
+        # A task gets mounts for the volumes that its container already has.
+        template = after.template if after.status.reusable_volumes else before.template
+        if (before.service_id, before.slot, template, before.spec_version, before.created_at) != (
             after.service_id, after.slot, after.template, after.spec_version, after.created_at,
         ):  # fmt: skip
             yield f"task {after.id} changed an immutable field"

@@ -38,6 +38,8 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     """How often the task was prepared again because something had disappeared from the Engine."""
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
+    shipped_paths: frozenset[str] | None = None
+    """Those of its image's volumes at which the image has files; None until that is known."""
 
     @property
     def id(self) -> str:
@@ -70,6 +72,8 @@ class Container(msgspec.Struct, frozen=True):
     link_error: str = ""
     """Why it must be stopped after permanently losing a network link, or ""."""
     image_volumes: tuple[str, ...] = ()
+    anonymous_volumes: tuple[tuple[str, str], ...] = ()
+    image_id: str = ""
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
     unlimited_logs: bool = False
@@ -179,10 +183,23 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Remove the container."""
+    """Remove the container and its anonymous volumes."""
 
     key: str
     container_id: str
+    kept: tuple[MarkParams, ...] = ()
+    """Marks for the anonymous volumes that stay."""
+    discarded: tuple[str, ...] = ()
+    """If some stay, the names of the others."""
+
+
+@dataclass(frozen=True, slots=True)
+class InspectImage:
+    """Find out at which of `paths` the image has files."""
+
+    key: str
+    image: str
+    paths: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,5 +216,5 @@ class Forget:
     key: str
 
 
-EngineAction = Pull | Create | Start | Stop | Remove
+EngineAction = Pull | Create | Start | Stop | Remove | InspectImage
 Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | Cancel | Forget

@@ -19,7 +19,7 @@ from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
-from swarmpy.plan.agent.tasks import answers, readiness
+from swarmpy.plan.agent.tasks import answers, image_volumes, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, image_copy_key, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -125,7 +125,7 @@ def _remove_surplus(containers: Iterable[Container], node_state: WorkerState) ->
         if container.alive:
             yield Stop(container.id, container.id, grace_period(container.labels))
         else:
-            yield Remove(container.id, container.id)
+            yield image_volumes.removal(None, container)
 
 
 def _interrupt(local: LocalTask, interruptible: bool) -> Iterable[Action]:
@@ -188,7 +188,7 @@ def _device_request(local: LocalTask) -> Request:
 
 def _stop_or_remove(local: LocalTask, container: Container) -> Action:
     grace = _grace(local)
-    return Stop(local.id, container.id, grace) if container.alive else Remove(local.id, container.id)
+    return Stop(local.id, container.id, grace) if container.alive else image_volumes.removal(local, container)
 
 
 def _grace(local: LocalTask) -> float:
@@ -235,6 +235,7 @@ def _next_status(
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
         image_volumes=container.image_volumes if container.alive else (),
+        reusable_volumes=image_volumes.reusable_volumes(local, container),
         unlimited_logs=container.alive and container.unlimited_logs,
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
         if container.alive
@@ -387,6 +388,8 @@ def _plan_alive(now: int, local: LocalTask, container: Container, violation: str
     reason = violation or reason
     if local.stop_reason or reason:
         return _plan_failure(now, local, container, reason)
+    if inspection := image_volumes.inspection(local, container):
+        return (inspection,)
     if local.status.state < TaskState.RUNNING:
         return _plan_starting(now, local, container)
     reports = _report_details(now, local, container, local.status.message)

@@ -1,0 +1,33 @@
+"""Problems with volumes that only an image declares, which a task does not wait for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.volumes.kept import kept_volumes
+from swarmpy.plan.volumes.mounts import STACK_LABEL
+
+
+def left_volume_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield those that a service has recently started without."""
+    for volume in kept_volumes(facts.state):
+        if volume.kept_for is None or volume.users or not volume.left_by or volume.moved_to:
+            continue
+        service = facts.state.service_named(volume.kept_for.service)
+        if service is None or volume.dismissed or facts.now - volume.updated_at > EVENT_LIFETIME:
+            continue
+        yield Problem(
+            kind="volume-left",
+            subject=f"{volume.id}/{volume.used_until}",
+            name=service.name,
+            severity="warning",
+            label="Started without its data",
+            detail=f"its data in {volume.kept_for.path}, for which only its image declares a volume, stayed "
+            f"on node {volume.node_name}",
+            fix=f"once that node is up, go back with 'swarmpy volume use --node {volume.node_name} "
+            f"{volume.name}'; to make the service wait instead, mount a named volume",
+            link="volumes",
+            stack=service.view.labels.get(STACK_LABEL, ""),
+            occurred_at=volume.updated_at,
+        )

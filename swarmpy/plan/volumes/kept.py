@@ -1,0 +1,151 @@
+"""Keeps the volumes that only an image declares (`VOLUME`) for a service with one replica.
+
+The Engine makes such a volume up for the first task. Once the node has reported its name, that task and its
+successors have a mount of it in their copy of the template, so everything else treats it as a named volume.
+"""
+
+from __future__ import annotations
+
+import json
+import posixpath
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from swarmpy.model.labels import autoscale, canary
+from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import ImageVolume, Service, Task, Volume, VolumeUser
+from swarmpy.model.specs import compact_json, template_view
+from swarmpy.plan import features
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes.affinity import protects_data
+from swarmpy.plan.volumes.lineage import as_old_copy
+from swarmpy.plan.volumes.mounts import new_volume, user_of
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.table import Table, TableChange
+
+
+def applies_to(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's image volumes are kept. It must not ask for two tasks at a time."""
+    spec = service.view
+    if spec.mode.api_name != "replicated" or spec.replicas > 1 or not protects_data(state, service):
+        return False
+    overlaps = spec.update_config is not None and spec.update_config.order == "start-first"
+    return not (overlaps or autoscale.LABEL in spec.labels or canary.LABEL in spec.labels)
+
+
+def with_kept_volumes(state: ClusterState, service: Service, slot: int, template: str) -> str:
+    """Return a new task's template (JSON) with mounts of the slot's kept volumes. The first slot takes over
+    those of a higher one that was the last to remain.
+    """
+    volumes = _by_service(state).get(service.name)
+    if not volumes or not applies_to(state, service):
+        return template
+    user = VolumeUser(service.name, slot)
+    own = (volume for volume in volumes if slot == 1 or user in volume.users)
+    return with_mounts(template, {item.kept_for.path: item.name for item in own if item.kept_for})
+
+
+def with_mounts(template: str, names: Mapping[str, str]) -> str:
+    """Return the template (JSON) with mounts of the volumes `names`, by path, where it has none yet."""
+    paths = sorted(names.keys() - mounted_paths(template))
+    if not paths:
+        return template
+    raw = json.loads(template)
+    mounts = raw["ContainerSpec"]["Mounts"] = raw["ContainerSpec"].get("Mounts") or []
+    for path in paths:
+        options = {"Labels": {IMAGE_PATH_LABEL: path}}
+        mounts.append({"Type": "volume", "Source": names[path], "Target": path, "VolumeOptions": options})
+    return compact_json(raw)
+
+
+@lru_cache(maxsize=20_000)
+def mounted_paths(template: str) -> frozenset[str]:
+    """Return the targets of a task template's (JSON) mounts."""
+    return frozenset(posixpath.normpath(mount.target) for mount in template_view(template).container.mounts)
+
+
+def unmounted_volumes(task: Task) -> dict[str, str]:
+    """Return the names of the volumes that a running task could keep but has no mount of, by path."""
+    if not task.status.reusable_volumes or not task.desired is task.status.state is TaskState.RUNNING:
+        return {}
+    mounted = mounted_paths(task.template)
+    return {path: name for path, name in task.status.reusable_volumes if path not in mounted}
+
+
+def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit: int) -> Plan:
+    """Give running tasks mounts of the volumes that they are to keep, and have those recorded."""
+    tasks = [task for task in unrecorded.values() if _is_due(state, task)]
+    if not tasks or not features.is_available(state, features.IMAGE_VOLUMES):
+        return EMPTY_PLAN
+    changes = features.require(state, [features.IMAGE_VOLUMES])
+    for task in sorted(tasks, key=attrgetter("id")):
+        changes += _keep(state, task)
+    return Plan(tuple(changes))
+
+
+def _is_due(state: ClusterState, task: Task) -> bool:
+    """A node is not believed about a volume of others, and a successor that exists has its own volumes."""
+    service, names = state.services.get(task.service_id), unmounted_volumes(task).values()
+    if service is None or not names or task.is_canary or not applies_to(state, service):
+        return False
+    copies = (item for name in names for item in state.volumes_named(name))
+    if any(item.node_id != task.node_id or set(item.users) - {user_of(task)} for item in copies):
+        return False
+    live = (item for item in state.tasks_of(service.id) if item.desired <= TaskState.RUNNING)
+    return max((item for item in live if not item.only_pulls), key=attrgetter("created_at", "id")) is task
+
+
+def _keep(state: ClusterState, task: Task) -> Iterator[Change]:
+    names, cause = unmounted_volumes(task), f"task {task.name} keeps the volumes of its image"
+    for old in _by_service(state).get(task.service_name, ()):
+        if old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling back
+            yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users)), cause)
+    for path, name in names.items():
+        volume = state.volume_on(name, task.node_id) or new_volume(state, name, task.node_id)
+        purpose = ImageVolume(task.service_name, path)
+        yield Put(replace(volume, kept_for=purpose, users=(user_of(task),), provisional=False), cause)
+    yield Put(replace(task, template=with_mounts(task.template, names), volumes_recorded=False), cause)
+
+
+def kept_volumes(state: ClusterState) -> list[Volume]:
+    """Return all copies of such volumes."""
+    return _kept_volumes(_Key(state.volumes.history[-1], state.volumes))
+
+
+def _by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
+    """Return the current copies by service name, oldest first."""
+    return _current_copies(_Key(state.volumes.history[-1], state.volumes))
+
+
+@dataclass(frozen=True, slots=True)
+class _Key:
+    """A table as a cache key. Its last change identifies it."""
+
+    change: TableChange
+    volumes: Table[Volume] = field(compare=False)
+
+
+@lru_cache(maxsize=2)
+def _kept_volumes(key: _Key) -> list[Volume]:
+    names = {volume.name for volume in key.volumes if volume.kept_for}
+    return [volume for volume in key.volumes if volume.name in names]
+
+
+@lru_cache(maxsize=2)
+def _current_copies(key: _Key) -> Mapping[str, list[Volume]]:
+    """A copy that was imported or chosen does not say what it is kept for until a task has run on it."""
+    copies = sorted(_kept_volumes(key), key=attrgetter("created_at", "id"))
+    purposes = {volume.name: volume.kept_for for volume in copies if volume.kept_for}
+    found = defaultdict[str, list[Volume]](list)
+    for volume in copies:
+        purpose = purposes[volume.name]
+        if any(user.service == purpose.service for user in volume.users):
+            found[purpose.service].append(replace(volume, kept_for=purpose))
+    return dict(found)

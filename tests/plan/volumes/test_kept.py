@@ -1,0 +1,182 @@
+"""A service with one replica keeps the volumes that only its image declares."""
+
+from contextlib import suppress
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.model import commands as c
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels.volumes import LABEL
+from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.plan.problems.registry import find_problems
+from swarmpy.plan.problems.risks import RISKS
+from swarmpy.plan.volumes.image_volumes import deployment_warnings
+from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.state.changes import Put
+from tests.plan.harness import make_node, spec
+from tests.plan.problems.harness import facts_of
+from tests.plan.volumes.harness import SharingHarness, mount, stateful
+from tests.plan.volumes.test_auto import START_FIRST, drain
+
+NAME, OTHER = "a" * 64, "b" * 64
+ROUTED = {"Labels": {ROUTES_LABEL: "db.test,port=80,tls=off"}}
+
+
+def cache(version=1, replicas=1, **extra) -> str:
+    return spec("db", replicas, image=f"redis:{version}", **extra)
+
+
+def report(cluster, name=NAME, path="/data", *, slot=0, shipped=False) -> None:
+    """Report what the Engine has made for a task, as its node does."""
+    task = cluster.slots()[slot]
+    status = replace(task.status, image_volumes=(path,), reusable_volumes=() if shipped else ((path, name),))
+    cluster.submit(c.ReportTasks(node=task.node_id, statuses=((task.id, status),)))
+
+
+def sources(cluster) -> list[str]:
+    return [item.source for task in cluster.slots() for item in task.view.container.mounts]
+
+
+@pytest.fixture
+def cluster():
+    cluster = SharingHarness()
+    cluster.deploy(cache())
+    report(cluster)
+    return cluster
+
+
+def test_running_task_is_not_restarted_and_the_first_deployment_says_to_name_the_volume(cluster):
+    assert len(cluster.tasks()) == 1
+    [warning] = deployment_warnings(cluster.state, cluster.service("db"))
+    assert "is kept" in warning
+    assert "mount a named volume" in warning
+    kinds = {item.kind for source in RISKS for item in source(facts_of(cluster))}
+    assert {"volume-unnamed"} == {kind for kind in kinds if kind.startswith("volume")}
+    [task] = cluster.slots()
+    assert cluster.deploy(cache(template={"Placement": {"Constraints": ["node.role==worker"]}})) == ()
+    assert cluster.slots() == [task]
+
+
+@pytest.mark.parametrize("extra", [{}, ROUTED])
+def test_update_keeps_the_volume_with_one_task_on_it(cluster, extra):
+    cluster.deploy(cache(**extra))
+    [home], service = cluster.where(), cluster.service("db")
+    warnings = cluster.submit(
+        c.UpdateService(service=service.id, version=service.version, spec=cache(2, **extra))
+    )
+    assert not [text for text in warnings if "/data" in text]
+    for _ in range(20):
+        with suppress(AssertionError):  # one step at a time
+            cluster.run_agents(rounds=1)
+        started = (task for task in tasks_using(cluster.state, NAME, f"node-{home}"))
+        assert sum(task.status.state >= TaskState.STARTING for task in started) <= 1
+    cluster.settle()
+    assert (cluster.where(), sources(cluster)) == ([home], [NAME])
+    assert cluster.slots()[0].view.container.image == "redis:2"
+    assert deployment_warnings(cluster.state, cluster.service("db")) == []
+
+
+def test_restart_scaling_to_zero_and_removal_keep_the_volume(cluster):
+    home = cluster.where()
+    cluster.deploy(spec("load", 3, template={"Placement": {"Constraints": [f"node.hostname=={home[0]}"]}}))
+    for stop in (
+        lambda: cluster.report(cluster.slots()[0], TaskState.FAILED),
+        lambda: cluster.deploy(cache(replicas=0)),
+        lambda: cluster.submit(c.RemoveService(service=cluster.service("db").id)),
+    ):
+        stop()
+        cluster.settle()
+        cluster.deploy(cache())
+        assert (cluster.where(), sources(cluster)) == (home, [NAME])
+
+
+def test_drain_moves_the_volume(cluster):
+    assert "moves to another node" in drain(cluster, cluster.where()[0])[0]
+    target = cluster.finish_move()
+    assert (cluster.where(), sources(cluster)) == ([target], [NAME])
+    assert not [item for item in find_problems(facts_of(cluster)) if item.kind == "volume-left"]
+
+
+def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
+    used = []
+    for _ in range(3):
+        used += cluster.where()
+        cluster.set_node(used[-1], state=NodeState.DOWN)
+        cluster.settle()
+        cluster.set_node(used[-1], state=NodeState.READY)
+        cluster.settle()
+    assert sorted(used) == ["w1", "w2", "w3"], "a node without an old copy comes first"
+    assert len(cluster.where()) == 1
+    assert len(cluster.state.volumes_named(NAME)) == 3
+    left = [item for item in find_problems(facts_of(cluster)) if item.kind == "volume-left"]
+    assert [bool(item.occurred_at) for item in left] == [True, True]
+
+
+def test_named_volume_still_waits_and_outweighs_the_kept_one():
+    cluster = SharingHarness()
+    cluster.deploy(stateful())
+    report(cluster)
+    [home] = cluster.where()
+    cluster.set_node(home, state=NodeState.DOWN)
+    cluster.settle()
+    assert cluster.where() == []
+    assert NAME not in cluster.slots()[0].status.err
+    target = "w2" if home == "w1" else "w1"
+    cluster.submit(c.RecordVolume(name="data", node_id=f"node-{target}"))
+    cluster.settle()
+    assert cluster.where() == [target]
+
+
+@pytest.mark.parametrize(
+    ("extra", "shipped"),
+    [
+        ({}, True),
+        (START_FIRST, False),
+        ({"replicas": 2}, False),
+        ({"Labels": {LABEL: "preferred"}}, False),
+        ({"Labels": {LABEL: "none"}}, False),
+    ],
+)
+def test_other_services_get_a_new_volume_for_each_task(extra, shipped):
+    cluster = SharingHarness()
+    cluster.deploy(cache(**extra))
+    report(cluster, shipped=shipped)
+    assert "loses the data" in deployment_warnings(cluster.state, cluster.service("db"))[0]
+    assert any("start without the data in /data" in text for text in cluster.deploy(cache(2, **extra)))
+    assert (sources(cluster), len(cluster.state.volumes)) == ([], 0)
+
+
+def test_replica_that_remains_after_scaling_back_has_the_current_data(cluster):
+    assert any("start without the data" in text for text in cluster.deploy(cache(2, replicas=2)))
+    cluster.settle()
+    report(cluster, OTHER)
+    cluster.deploy(cache(2))
+    report(cluster, OTHER)
+    cluster.submit(c.RemoveService(service=cluster.service("db").id))
+    cluster.deploy(cache(3))
+    assert sources(cluster) == [OTHER]
+    assert cluster.state.volumes_named(NAME)[0].left_by
+
+
+def test_task_from_before_an_upgrade_is_kept_once_all_managers_are_upgraded():
+    old = replace(make_node("m", feature_level=2), role=Role.MANAGER, spec='{"Availability":"drain"}')
+    cluster = SharingHarness(old, level=2)
+    cluster.deploy(cache())
+    report(cluster)
+    assert (sources(cluster), cluster.state.cluster.feature_level) == ([], 2)
+    cluster.put(Put(replace(old, description=replace(old.description, feature_level=3))))
+    cluster.plan()
+    assert (sources(cluster), cluster.state.cluster.feature_level) == ([NAME], 3)
+    assert len(cluster.tasks()) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "path"), [("data", "/data"), (NAME, "data"), (NAME, "/{{.Node.ID}}"), (OTHER, "/x")]
+)
+def test_node_cannot_report_any_volume_or_path(name, path):
+    cluster = SharingHarness()
+    cluster.deploy(stateful("other", mounts=[mount(OTHER)]))
+    cluster.deploy(cache())
+    report(cluster, name, path)
+    assert sources(cluster) == []
