@@ -96,10 +96,10 @@ class VolumePlacement:
         if (restoring := restores.awaited_volume(state, task)) is not None:
             return waits.for_restore(restoring)
         is_free = affinity_of(state, service) == NONE
-        if task.node_id:
-            return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))
         if awaited := survey.awaited_names(state, task):
             return self._survey_wait(task, service, awaited[0])
+        if task.node_id:
+            return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))
         if (not is_free or task.after_hold) and (decision := self._follow(task, required, service, holds)):
             return decision
         if holds or is_free:  # the held volume may be the target of an import or a move
@@ -135,6 +135,8 @@ class VolumePlacement:
         }
 
     def _survey_wait(self, task: Task, service: Service | None, name: str) -> Wait:
+        if task.node_id:
+            return waits.for_survey(self._state, name, all_nodes=False)
         restored = any(item.restored_from for item in self._state.volumes_named(name))
         external = is_external(service, task_volumes(self._state, task, "")[name])
         return waits.for_survey(self._state, name, all_nodes=restored or external)
@@ -292,7 +294,8 @@ class VolumePlacement:
                     f"volume {name}, which has a driver or options only on node {nodes}",
                     "create it in the same way on a node that can run the task, or define it in the mount",
                 )
-                unusable |= dict.fromkeys(state.nodes.rows.keys() - defined, wait)
+                own = {item.node_id for item in copies if task.node_id and user_of(task) in item.users}
+                unusable |= dict.fromkeys(state.nodes.rows.keys() - defined - own, wait)
             for item in copies if is_local(requested) and not requested.image_path else ():
                 if writer := _single_writer_of(state, service, task, item):
                     unusable[item.node_id] = Wait(

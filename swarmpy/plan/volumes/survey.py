@@ -60,15 +60,15 @@ def must_answer(node: Node) -> bool:
 
 
 def surveyed_names(state: ClusterState, task: Task) -> list[str]:
-    """Return the volumes of a task that surveys look for while it has no node."""
-    is_pending = not task.node_id and task.desired <= TaskState.RUNNING
+    """Return the volumes of a task that surveys look for until it is assigned."""
+    is_pending = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
     if not (
         is_pending and volume_mounts(task.template) and features.is_in_use(state, features.VOLUME_SURVEYS)
     ):
         return []
     if affinity_of(state, state.services.get(task.service_id)) == NONE:
         return []
-    return sorted(name for name, volume in task_volumes(state, task, "").items() if is_local(volume))
+    return sorted(name for name, item in task_volumes(state, task, task.node_id).items() if is_local(item))
 
 
 def awaited_names(state: ClusterState, task: Task) -> list[str]:
@@ -76,6 +76,10 @@ def awaited_names(state: ClusterState, task: Task) -> list[str]:
     user, awaited = user_of(task), []
     for name in surveyed_names(state, task):
         copies = state.volumes_named(name)
+        if task.node_id:  # a global task: other nodes may have made the volume with options
+            if not task.volumes_surveyed and state.volume_on(name, task.node_id) is None:
+                awaited.append(name)
+            continue
         is_known = task.volumes_surveyed or any(user in item.users for item in copies)
         if not is_known or any(_can_be_confirmed(state, item) for item in copies):
             awaited.append(name)
@@ -109,7 +113,7 @@ def admit(state: ClusterState, survey: ReportSurvey) -> list[Change]:
         name
         for task in tasks
         for name, volume in task_volumes(state, task, "").items()
-        if is_external(state.services.get(task.service_id), volume)
+        if not task.node_id and is_external(state.services.get(task.service_id), volume)
     }
     changes: list[Change] = []
     undecided: set[str] = set()
@@ -122,7 +126,7 @@ def admit(state: ClusterState, survey: ReportSurvey) -> list[Change]:
         if name in external and unasked and not copies.records:
             undecided.add(name)
     for task in tasks:
-        if undecided.isdisjoint(task_volumes(state, task, "")):
+        if undecided.isdisjoint(task_volumes(state, task, task.node_id)):
             changes.append(Put(replace(task, volumes_surveyed=True), "its volumes were surveyed"))
     return changes
 

@@ -173,3 +173,29 @@ def test_nothing_starts_while_a_node_has_yet_to_reconnect(cluster):
     request = survey.next_survey(cluster.state)
     cluster.submit(replace(request, volumes={"node-w1": (DATA,), "node-w2": ()}))
     assert "may be on node w3" in reason(cluster)
+
+
+SHARE = LocalVolume(name="data", on_disk=False, options={"type": "nfs", "o": "addr=192.0.2.9"})
+
+
+def test_global_service_gets_no_plain_volume_in_place_of_one_with_options():
+    cluster = VolumeHarness(new=True)
+    cluster.disks["w1"] = [SHARE]
+    cluster.deploy(stateful(replicas=None))
+    assert cluster.where() == ["w1"]
+    waits = [task.status.err for task in cluster.slots() if task.node_id != "node-w1"]
+    assert ["has a driver or options only on node w1" in text for text in waits] == [True, True]
+    cluster.disks["w2"] = [SHARE]
+    cluster.settle()
+    assert sorted(cluster.where()) == ["w1", "w2"]
+
+
+def test_global_service_stays_on_the_plain_volumes_that_it_has_written_to():
+    cluster = VolumeHarness(new=True)
+    cluster.deploy(stateful(replicas=None))
+    cluster.disks["w1"] = [SHARE]
+    cluster.put(Put(make_node("w4", feature_level=3)))
+    cluster.settle()
+    cluster.deploy(stateful(replicas=None, image="app:2", UpdateConfig={"Parallelism": 0}))
+    cluster.settle()
+    assert sorted(cluster.where()) == ["w1", "w2", "w3"]
