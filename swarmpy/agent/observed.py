@@ -41,6 +41,7 @@ def to_container(container: ObservedContainer) -> Container:
         ports=container.ports,
         image_volumes=container.image_volumes,
         anonymous_volumes=container.anonymous_volumes,
+        covered_volumes=container.covered_volumes,
         image_id=container.image_id,
         exposed_ports=container.exposed_ports,
         unlimited_logs=is_unlimited(container.log_driver),

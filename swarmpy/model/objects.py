@@ -770,6 +770,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
     """(path, volume name) for those of `image_volumes` at which the image has no files."""
+    covered_volumes: tuple[str, ...] = ()
+    """Paths at which the container's image declares a volume, and the task mounts one."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):
@@ -1030,6 +1032,8 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """The IDs of the last nodes that had its data before a move or a restore."""
     dismissed: bool = False
     """Whether a user has chosen another copy since a slot last left this one."""
+    missing: bool = False
+    """Whether it has disappeared from its node's Engine, with data that tasks need."""
     kept_for: ImageVolume | None = None
     """Set if only an image declares it; see plan/volumes/kept.py."""
 

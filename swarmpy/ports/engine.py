@@ -74,6 +74,8 @@ class ObservedContainer:
     """Paths of the volumes that its image declares and that none of its requested mounts replaces."""
     anonymous_volumes: tuple[tuple[str, str], ...] = ()
     """(path, name) of the volumes that the Engine made for it, and would remove with it."""
+    covered_volumes: tuple[str, ...] = ()
+    """Paths of the volumes that its image declares, and at which a volume was requested."""
     image_id: str = ""
     exposed_ports: tuple[int, ...] = ()
     """Its exposed TCP ports, sorted."""

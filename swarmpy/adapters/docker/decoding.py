@@ -95,6 +95,7 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         ),
         image_volumes=_image_volumes(inspected),
         anonymous_volumes=_anonymous_volumes(inspected),
+        covered_volumes=_covered_volumes(inspected),
         image_id=str(inspected.get("Image") or ""),
         exposed_ports=_exposed_ports((inspected.get("Config") or {}).get("ExposedPorts") or {}),
         log_driver=_log_driver((inspected.get("HostConfig") or {}).get("LogConfig") or {}),
@@ -116,6 +117,13 @@ def _image_volumes(inspected: Mapping[str, Any]) -> tuple[str, ...]:
     volumes = (mount for mount in inspected.get("Mounts") or () if mount.get("Type") == "volume")
     paths = {posixpath.normpath(mount["Destination"]) for mount in volumes}
     return tuple(sorted(paths - {posixpath.normpath(mount["Target"]) for mount in requested}))
+
+
+def _covered_volumes(inspected: Mapping[str, Any]) -> tuple[str, ...]:
+    declared = set(map(posixpath.normpath, (inspected.get("Config") or {}).get("Volumes") or ()))
+    requested = (inspected.get("HostConfig") or {}).get("Mounts") or ()
+    paths = {posixpath.normpath(mount["Target"]) for mount in requested if mount.get("Type") == "volume"}
+    return tuple(sorted(declared & paths))
 
 
 def _anonymous_volumes(inspected: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:

@@ -19,6 +19,7 @@ LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.labels.autoscale:parse", ("replicated",)),
     "canary": ("swarmpy.model.labels.canary:parse", ("replicated",)),
     "depends-on": ("swarmpy.model.labels.dependencies:parse", ()),
+    "leave-volume": ("swarmpy.model.labels.volumes:parse_leave", ()),
     "routes": ("swarmpy.model.labels.routes:parse", ("replicated", "global")),
     "schedule": ("swarmpy.model.labels.cron:parse_cron", _JOBS),
     "schedule-catch-up": ("swarmpy.model.labels.cron:parse_catch_up", _JOBS),

@@ -10,3 +10,13 @@ SHARED = "shared"
 AFFINITIES = (*DEFAULTS, SHARED)
 IMAGE_PATH_LABEL = "io.swarmpy.image-volume"
 """Label in a task's mount of a volume that only the image declares. Its value is the path."""
+LEAVE_LABEL = "io.swarmpy.leave-volume"
+"""Service label: the volumes whose data the tasks may leave."""
+
+
+def parse_leave(text: str) -> frozenset[str]:
+    """Parse volume names that are separated by commas. Raises ValueError."""
+    names = frozenset(name.strip() for name in text.split(","))
+    if "" in names:
+        raise ValueError("name the volumes that the tasks may leave, separated by commas")
+    return names

@@ -36,6 +36,7 @@ from swarmpy.plan.admission import (
     shared_volumes,
     single_writer,
     validate,
+    volume_changes,
 )
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
@@ -97,9 +98,10 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     """
     service = _require_service(state, command.service)
     if command.rollback == "previous":
-        _read_update(state, service, command)
+        *_, sent = _read_update(state, service, command)
         rolled_back = holds.note_rollback(now, state, _apply_rollback(now, state, service))
         rolled_back = shared_volumes.infer(state, service, rolled_back)
+        volume_changes.check(state, service, rolled_back, sent.labels)
         return [*shared_volumes.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
@@ -107,6 +109,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionRe
     updated = shared_volumes.infer(state, service, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
+    volume_changes.check(state, service, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)

@@ -88,6 +88,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.image_volumes:
         paths = status.image_volumes[:MAX_IMAGE_VOLUMES]
         status = replace(status, image_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))
+    if status.covered_volumes:
+        paths = status.covered_volumes[:MAX_KEPT_VOLUMES]
+        status = replace(status, covered_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))
     if status.reusable_volumes:
         valid = (item for item in status.reusable_volumes[:MAX_KEPT_VOLUMES] if _can_be_mounted(*item))
         status = replace(status, reusable_volumes=tuple(dict(valid).items()))

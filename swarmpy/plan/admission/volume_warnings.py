@@ -43,7 +43,6 @@ def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> l
         return []
     return [
         *_anonymous(state, old, new),
-        *_renamed(state, old, new),
         *_twins(state, old, new),
         *_unpinned(state, old, new),
         *islice(_parted_from_data(state, new), MAX_LISTED),
@@ -175,25 +174,6 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
         yield (
             f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
             "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
-        )
-
-
-def _renamed(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn where a path gets a new, empty volume in place of one with data."""
-    if old is None or not affinity.protects_data(state, new):
-        return
-    before, after = (_sample(state, service, 1) for service in (old, new))
-    sources = {mount.target: mount.source for mount in volume_mounts(before.template)}
-    kept, gone = task_volumes(state, after, "", new), task_volumes(state, before, "")
-    unused = sorted(name for name in gone.keys() - kept.keys() if state.volumes_named(name))
-    fresh = sorted(name for name in kept.keys() - gone.keys() if not state.volumes_named(name))
-    changed = (
-        item for item in volume_mounts(after.template) if sources.get(item.target, item.source) != item.source
-    )
-    if unused and fresh and any(changed):
-        yield (
-            f"volume {listed(fresh)} takes the place of {listed(unused)}, whose data is kept but not copied: "
-            "use 'swarmpy volume export' and 'import' to take it over"
         )
 
 

@@ -11,6 +11,7 @@ from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.admission.shared_volumes import sharing_warnings
 from swarmpy.plan.admission.single_writer import scaling_warnings
+from swarmpy.plan.admission.volume_changes import departure_warnings
 from swarmpy.plan.admission.volume_warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
@@ -58,6 +59,7 @@ CHECKS: tuple[Check, ...] = (
     limit_warnings,
     placement_warnings,
     volume_warnings,
+    departure_warnings,
     sharing_warnings,
     scaling_warnings,
     image_volumes.update_warnings,

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import InvalidArgument, NotFound, Unimplemented
+from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound, Unimplemented
 from swarmpy.model.images import LABEL as IMAGE_LABEL
 from swarmpy.model.images import pushed_id, repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
@@ -15,6 +15,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission import volume_changes
 from swarmpy.plan.admission.shared_volumes import separate_copies
 from swarmpy.plan.admission.volume_warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
@@ -140,9 +141,13 @@ def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | N
         )
     command = c.CreateService(id=draft.derive_id("service", name), spec=compact_json(spec), auth=auth)
     draft.admit("service", name, "create", command)
-    if old is None:
+    if old is None or replaced is None:
         return
     new = draft.state.services[command.id]
+    try:
+        volume_changes.check(draft.state, replaced, new)
+    except ClusterError as error:
+        raise StackError("service", name, error) from None
     draft.amend(differences=tuple(differences(old.view, new.view)))
     before, after = ([port.published_port for port in service.ports] for service in (old, new))
     if before != after and old.view.ports == new.view.ports:

@@ -44,7 +44,7 @@ def with_kept_volumes(state: ClusterState, service: Service, slot: int, template
     """Return a new task's template (JSON) with mounts of the slot's kept volumes. The first slot takes over
     those of a higher one that was the last to remain.
     """
-    volumes = _by_service(state).get(service.name)
+    volumes = kept_by_service(state).get(service.name)
     if not volumes or not applies_to(state, service):
         return template
     user = VolumeUser(service.name, slot)
@@ -104,7 +104,7 @@ def _is_due(state: ClusterState, task: Task) -> bool:
 
 def _keep(state: ClusterState, task: Task) -> Iterator[Change]:
     names, cause = unmounted_volumes(task), f"task {task.name} keeps the volumes of its image"
-    for old in _by_service(state).get(task.service_name, ()):
+    for old in kept_by_service(state).get(task.service_name, ()):
         if old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling back
             yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users)), cause)
     for path, name in names.items():
@@ -119,7 +119,7 @@ def kept_volumes(state: ClusterState) -> list[Volume]:
     return _kept_volumes(_Key(state.volumes.history[-1], state.volumes))
 
 
-def _by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
+def kept_by_service(state: ClusterState) -> Mapping[str, list[Volume]]:
     """Return the current copies by service name, oldest first."""
     return _current_copies(_Key(state.volumes.history[-1], state.volumes))
 

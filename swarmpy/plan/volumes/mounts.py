@@ -94,13 +94,20 @@ def task_volumes(
     is omitted like an anonymous volume, because no later task mounts it. `service` is for a spec that is not
     stored yet.
     """
-    mounts = volume_mounts(task.template)
-    if mounts and "{{" in task.template:
-        service = service or state.services.get(task.service_id)
-        first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
-        mounts = tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
-    writable_last = sorted(mounts, key=lambda mount: not mount.read_only)
+    writable_last = sorted(task_mounts(state, task, node_id, service), key=lambda mount: not mount.read_only)
     return {mount.source: requested_volume(mount) for mount in writable_last if mount.source}
+
+
+def task_mounts(
+    state: ClusterState, task: Task, node_id: str, service: Service | None = None
+) -> tuple[Mount, ...]:
+    """Return the mounts of `task_volumes`, with their templates expanded."""
+    mounts = volume_mounts(task.template)
+    if not mounts or "{{" not in task.template:
+        return mounts
+    service = service or state.services.get(task.service_id)
+    first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
+    return tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
 
 
 def _expand(

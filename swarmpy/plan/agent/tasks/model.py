@@ -73,6 +73,7 @@ class Container(msgspec.Struct, frozen=True):
     """Why it must be stopped after permanently losing a network link, or ""."""
     image_volumes: tuple[str, ...] = ()
     anonymous_volumes: tuple[tuple[str, str], ...] = ()
+    covered_volumes: tuple[str, ...] = ()
     image_id: str = ""
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()

@@ -235,6 +235,7 @@ def _next_status(
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
         image_volumes=container.image_volumes if container.alive else (),
+        covered_volumes=container.covered_volumes,
         reusable_volumes=image_volumes.reusable_volumes(local, container),
         unlimited_logs=container.alive and container.unlimited_logs,
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
