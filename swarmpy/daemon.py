@@ -343,7 +343,7 @@ async def serve(
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
         node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images,
-        restic=lambda: deps.restic, messenger=deps.messenger,
+        restic=lambda: deps.restic, messenger=deps.messenger, volumes=deps.volumes,
     )  # fmt: skip
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)

@@ -18,7 +18,7 @@ from swarmpy.model.ids import random_id
 from swarmpy.model.objects import User
 from swarmpy.plan import features
 from swarmpy.plan.access.roles import restricted
-from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode
+from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode, Volumes
 from swarmpy.ports.audit import current_user
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.notifications import Messenger
@@ -76,6 +76,7 @@ class ApiContext:
     images: ImagePorts | None = None
     restic: Callable[[], Restic | None] = lambda: None
     messenger: Messenger | None = None
+    volumes: Volumes | None = None
 
     def control(self) -> ControlPlane:
         """Return the control plane, whose state has only what the request's user may see. Raises HttpError

@@ -21,6 +21,7 @@ from swarmpy.api.metrics.endpoint import MetricsApi
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
+from swarmpy.api.proxy.volumes import VolumeProxy
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.backup import BackupApi
 from swarmpy.api.resources.ca import CaApi
@@ -62,7 +63,7 @@ from swarmpy.api.users.handlers import UsersApi
 from swarmpy.api.users.settings import Backend, ListenerSettings
 from swarmpy.api.users.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
-from swarmpy.ports import Clock, Entropy, LocalNode
+from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
 from swarmpy.ports.images import ImagePorts
 from swarmpy.ports.notifications import Messenger
 from swarmpy.ports.restic import Restic
@@ -108,6 +109,7 @@ class ApiServer:
         restic: Callable[[], Restic | None] = lambda: None,
         listener: ListenerSettings | None = None,
         messenger: Messenger | None = None,
+        volumes: Volumes | None = None,
     ) -> None:
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
@@ -121,6 +123,7 @@ class ApiServer:
             images=images,
             messenger=messenger,
             restic=restic,
+            volumes=volumes,
         )
         self.metrics = MetricsApi(local)
         self._remote = RemoteContainers(self._context)
@@ -217,6 +220,7 @@ class ApiServer:
             ServicesApi(context),
             NetworksApi(context),
             ContainerProxy(context),
+            VolumeProxy(context),
             TasksApi(context),
             TargetsApi(context),
             SecretsConfigsApi(context, "secret"),

@@ -58,6 +58,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its single-writer volumes. It does not start while a container that is being stopped writes to one."""
     marks: tuple[MarkParams, ...] = ()
     """What to store beside the volumes that it writes to, when it starts."""
+    expected_volumes: tuple[str, ...] = ()
+    """The volumes that its node must have already. The Engine would create them empty."""
     log_driver: LogDriver | None = None
     """The cluster's default, if the template has none."""
     rotate_logs: bool = False

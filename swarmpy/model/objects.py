@@ -772,6 +772,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """(path, volume name) for those of `image_volumes` at which the image has no files."""
     covered_volumes: tuple[str, ...] = ()
     """Paths at which the container's image declares a volume, and the task mounts one."""
+    missing_volumes: tuple[str, ...] = ()
+    """The volumes for lack of which no container was created."""
 
 
 class Task(Object, frozen=True, kw_only=True, tag="task"):

@@ -90,6 +90,7 @@ ROUTE_OPTIONS = Feature("the route options and settings that 0.4.0 added", 3)
 VOLUME_LINEAGE = Feature("records of a volume's earlier copies", 3)
 ISOLATED_SNAPSHOTS = Feature("snapshots with a repository for each volume", 3)
 IMAGE_VOLUMES = Feature("kept volumes that only an image declares", 3)
+MISSING_VOLUMES = Feature("records of volumes that have disappeared", 3)
 VERIFY_WEEKS = Feature("settings for the weekly verification", 3)
 
 LABEL_FEATURES = {

@@ -65,6 +65,9 @@ class Volumes(Protocol):
     async def find(self, name: str = "") -> list[LocalVolume]:
         """Return the volume `name`, or all volumes, with their containers but without sizes."""
 
+    async def exists(self, name: str) -> bool:
+        """Return whether the volume exists. Unlike `find`, this fails if its plugin does."""
+
     async def size(self, volume: LocalVolume) -> int:
         """Return the bytes of disk space that the volume uses. This reads all of its directories."""
 

@@ -123,6 +123,16 @@ class EngineVolumes:
             if name in ("", item["Name"])
         ]
 
+    async def exists(self, name: str) -> bool:
+        """Return whether the volume exists."""
+        try:
+            await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
+        except EngineError as error:
+            if not error.missing:
+                raise
+            return False
+        return True
+
     async def _list(self, **filters: list[str]) -> list[Mapping[str, Any]]:
         reply = await self._client.request("GET", "/volumes", query={"filters": json.dumps(filters)})
         return reply.get("Volumes") or []

@@ -52,6 +52,14 @@ class AlreadyCreatedError(Exception):
     """The container exists, or is being created, as the result of an earlier abandoned request."""
 
 
+class MissingVolumesError(Exception):
+    """Volumes that a container expects do not exist."""
+
+    def __init__(self, names: tuple[str, ...]) -> None:
+        super().__init__(", ".join(names))
+        self.names = names
+
+
 class TaskExecutor:
     """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
@@ -82,7 +90,7 @@ class TaskExecutor:
         """Execute `action` and return the ID of the container that it creates, the name of the image that it
         pulls, or "".
 
-        Raises EngineError or AlreadyCreatedError.
+        Raises EngineError, AlreadyCreatedError or MissingVolumesError.
         """
         match action:
             case Pull():
@@ -154,6 +162,7 @@ class TaskExecutor:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
         for connection in action.connections:
             await self._networks.ensure(connection)
+        await self._check_volumes(action.expected_volumes)
         stall_timer = asyncio.get_running_loop().call_later(
             MAX_HOLD_TIME, self.stalled_creates.add, action.key
         )
@@ -175,6 +184,12 @@ class TaskExecutor:
             await self._engine.remove(container_id)
             raise
         return container_id
+
+    async def _check_volumes(self, names: tuple[str, ...]) -> None:
+        if (volumes := self._volumes) is not None and (
+            gone := [one for one in names if not await volumes.exists(one)]
+        ):
+            raise MissingVolumesError(tuple(gone))
 
     async def _prepare_mounts(self, task_id: str, mounts: Mounts) -> MountSources:
         try:

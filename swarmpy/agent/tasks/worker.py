@@ -24,7 +24,7 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.answers import AnswerMonitor
-from swarmpy.agent.tasks.executor import AlreadyCreatedError, TaskExecutor
+from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
@@ -474,6 +474,9 @@ class Worker:
                 action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"
             )
             await asyncio.sleep(RETRY_INTERVAL)
+        except MissingVolumesError as error:
+            if (local := self.tasks.get(action.key)) is not None:
+                self.tasks[action.key] = p.without_volumes(local, error.names)
         except EngineError as error:
             self._handle_error(action, error)
         except Exception as error:

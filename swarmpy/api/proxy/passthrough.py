@@ -42,6 +42,7 @@ def is_cluster_request(method: str, path: str) -> bool:
         or bare_path == "/metrics"
         or _is_network_request(method, bare_path)
         or _is_container_request(method, bare_path)
+        or _removes_volumes(method, bare_path)
     )
 
 
@@ -67,6 +68,14 @@ def _is_container_request(method: str, bare_path: str) -> bool:
     if method == "POST":
         return segments[1:] == ["create"]
     return method == "GET" and len(segments) in {2, 3} and segments[-1] == "json"
+
+
+def _removes_volumes(method: str, bare_path: str) -> bool:
+    """Return whether the request may delete a volume that holds a service's data."""
+    segments = bare_path.strip("/").split("/")
+    if segments[0] != "volumes" or len(segments) != 2:
+        return False
+    return method == "DELETE" or (method, segments[1]) == ("POST", "prune")
 
 
 def with_connection_close(head: bytes) -> bytes:

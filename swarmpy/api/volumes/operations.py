@@ -213,10 +213,29 @@ def _check_removable(state: ClusterState, name: str, node: Node, *, force: bool)
             + (forget if state.volume_on(name, node.id) else "")
         )
     _check_unused(state, name, node, "remove the service or its mount first")
-    if not force and (services := services_needing(state, name, node.id)):
+    if not force:
+        _check_not_needed(state, name, node, "--force")
+
+
+def check_deletion(state: ClusterState, volume: vs.LocalVolume, node: Node, *, force: bool) -> None:
+    """Check a deletion through Docker's API as `remove` would. There `force` usually means that the volume
+    need not exist, so it covers no data of an existing service. Raises ClusterError.
+    """
+    record = state.volume_on(volume.name, node.id)
+    if record is not None and (record.hold or record.restore or is_moving(record)):
+        raise FailedPrecondition(f"volume {volume.name} is being copied: try again when that has finished")
+    _check_unused(state, volume.name, node, "remove the service or its mount first")
+    remove = f"'swarmpy volume rm --force --node {node.hostname} {volume.name}'"
+    _check_not_needed(state, volume.name, node, remove)
+    if not force and not is_superseded(state, record):
+        _check_no_data(state, volume, node)
+
+
+def _check_not_needed(state: ClusterState, name: str, node: Node, forced: str) -> None:
+    if services := services_needing(state, name, node.id):
         raise FailedPrecondition(
             f"volume {name} on node {node.hostname} holds the data of service {', '.join(services)}: remove "
-            "the service or its mount first, or use --force to delete that data"
+            f"the service or its mount first, or use {forced} to delete that data"
         )
 
 

@@ -18,6 +18,7 @@ from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import features
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.disks import settings as disks
+from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
@@ -61,6 +62,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         node_networks=tuple(node_local),
         exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
         marks=start_marks(state, service, task),
+        expected_volumes=expected_volumes(state, service, task),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
         rotate_logs=disks.rotates_logs(state),
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),

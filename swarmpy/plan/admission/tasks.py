@@ -21,6 +21,7 @@ from swarmpy.model.lifecycle import (
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
 from swarmpy.model.objects import Task, TaskStatus
 from swarmpy.plan.admission.validate import is_container_id
+from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -41,14 +42,17 @@ MAX_ROUTE_LENGTH = 253 + 200
 def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
     """Return the task changes for a status report."""
     changes: list[Change] = []
+    missed: list[tuple[Task, tuple[str, ...]]] = []
     for task_id, status in command.statuses:
         task = state.tasks.get(task_id)
         if task is None or task.node_id != command.node:
             continue
-        updated = _transition(now, task, status)
+        names = status.missing_volumes
+        updated = _transition(now, task, replace(status, missing_volumes=()) if names else status)
         if updated is not None:
             changes.append(Put(updated, f"node reported {status.state.api_name}"))
-    return changes, Result(id=command.node)
+            missed += [(task, names)] if names and task.status.state not in TERMINAL else []
+    return [*changes, *missing.record(state, missed)], Result(id=command.node)
 
 
 def split_report(

@@ -146,7 +146,7 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     new = replace(
         new, users=users, left_by=(), moved_to="", unclaimed=not users, hold=None, provisional=False,
         resumed=False, found=False, unwritten=old.unwritten, single_writers=old.single_writers,
-        restored_from=0, options=old.options, restore=None, restored_by=restore.id,
+        restored_from=0, options=old.options, restore=None, restored_by=restore.id, missing=False,
     )  # fmt: skip
     cause = f"volume {new.name} was restored on node {new.node_name}"
     changes: list[Change] = [Put(as_successor(state, new, old), cause)]

@@ -124,7 +124,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
         new = replace(
             new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
             hold=None, provisional=False, resumed=False, found=False, move=None, unwritten=old.unwritten,
-            single_writers=old.single_writers, kept_for=old.kept_for,
+            single_writers=old.single_writers, kept_for=old.kept_for, missing=False,
         )  # fmt: skip
         stale = replace(
             old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False,
@@ -180,6 +180,7 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         unwritten=False,
         restored_from=0,
         used_until=0,
+        missing=False,
     )
     return [Put(imported, cause), *changes]
 

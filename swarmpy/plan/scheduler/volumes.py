@@ -25,7 +25,7 @@ from swarmpy.plan.scheduler.filters import (
     placement_requirements,
 )
 from swarmpy.plan.scheduler.volume_queue import ANY, Dependency
-from swarmpy.plan.volumes import restores, shared, sharing, survey, waits
+from swarmpy.plan.volumes import missing, restores, shared, sharing, survey, waits
 from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes
 from swarmpy.plan.volumes.homes import allows, find_home, home_node_id, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -156,6 +156,8 @@ class VolumePlacement:
         names = sorted(name for name, key in places.items() if key == node_id)
         if node_id in holds:
             return holds[node_id]
+        if wait := self._missing(task, service).get(node_id):
+            return wait
         if pinned and home and home.rivals and home.rivals[0].name in _unique_volumes(state, service, task):
             return waits.for_choice(state, home.rivals)
         for name, other in places.items() if pinned else ():
@@ -310,7 +312,22 @@ class VolumePlacement:
                         f"accept it with 'swarmpy volume use --node {node} {name}', or remove it with "
                         f"'swarmpy volume rm --node {node} {name}'",
                     )
-        return unusable
+        return unusable | self._missing(task, service)
+
+    def _missing(self, task: Task, service: Service | None) -> dict[str, Wait]:
+        """Return the nodes from which a volume of the task has disappeared, each with its wait."""
+        state = self._state
+        copies = (item for item in state.volumes_of(user_of(task)) if "{{" in task.template)
+        named = (
+            item for name in task_volumes(state, task, task.node_id) for item in state.volumes_named(name)
+        )
+        return {
+            volume.node_id: waits.for_missing(state, volume)
+            for volume in (*copies, *named)
+            if volume.missing
+            and (requested := task_volumes(state, task, volume.node_id).get(volume.name))
+            and missing.is_needed(state, service, requested, volume)
+        }
 
     def _placed_of(self, service_id: str) -> list[Task]:
         if service_id not in self._placed:

@@ -106,6 +106,8 @@ class _Recorder:
             )
             if features.is_in_use(state, features.VOLUME_SURVEYS):
                 volume = replace(volume, unwritten=is_unwritten and not requested.writable)
+            if volume.missing and task.desired is task.status.state is TaskState.RUNNING:
+                volume = replace(volume, missing=False)  # its affinity let it start empty
             if requested.image_path and features.is_in_use(state, features.IMAGE_VOLUMES):
                 volume = replace(volume, kept_for=ImageVolume(task.service_name, requested.image_path))
             if is_local(volume) and not self._is_superseded(task, name):

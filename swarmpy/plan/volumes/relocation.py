@@ -77,7 +77,7 @@ def must_leave(state: ClusterState, volume: Volume, node: Node | None = None) ->
     `node` is for a change of the node that is not stored yet.
     """
     node = node or state.nodes.get(volume.node_id)
-    if node is None or not is_reachable(node) or availability(node) == Availability.PAUSE:
+    if node is None or volume.missing or not is_reachable(node) or availability(node) == Availability.PAUSE:
         return False
     for user in volume.users:
         if not user.slot or (service := state.service_named(user.service)) is None:

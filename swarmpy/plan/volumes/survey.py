@@ -38,18 +38,18 @@ MAX_NAMES = 200
 
 def start_marks(state: ClusterState, service: Service | None, task: Task) -> tuple[MarkParams, ...]:
     """Return the marks that the task's node writes before it starts the task. They name the volumes' earlier
-    users too, by which a backup from before a rename knows them.
+    users too, by which a backup from before a rename knows them. A global task's data never goes elsewhere,
+    so its marks have no time and are not replayed. They only say that the cluster uses the volume.
     """
-    if not (task.slot and volume_mounts(task.template)) or affinity_of(state, service) == NONE:
+    if not volume_mounts(task.template) or affinity_of(state, service) == NONE:
         return ()
     marks = []
     for name, requested in task_volumes(state, task, task.node_id).items():
         if requested.writable and is_local(requested):
             record = state.volume_on(name, task.node_id)
             users = tuple(sorted({user_of(task), *(record.users if record else ())}))
-            marks.append(
-                MarkParams(name=name, mark=Mark(at=task.state_since, node=task.node_id, users=users))
-            )
+            at = task.state_since if task.slot else 0
+            marks.append(MarkParams(name=name, mark=Mark(at=at, node=task.node_id, users=users)))
     return tuple(marks)
 
 
@@ -237,6 +237,8 @@ class _Copies:
         has_data = any(not copy.empty for copy in self._found.values())
         for node_id, copy in self._found.items():
             record = self._record(node_id)
+            if not copy.empty:
+                record = replace(record, missing=False)
             if copy.options or copy.driver != "local":
                 record = replace(record, driver=copy.driver, options=copy.options)
             if not is_local(record):
@@ -253,8 +255,8 @@ class _Copies:
         """
         for node_id, item in list(self.records.items()):
             is_gone = node_id in self._answered and node_id not in self._found
-            is_needed = item.users or item.restore or tasks_using(self._state, self._name, node_id)
-            if is_gone and not is_needed:
+            is_needed = item.users or item.restore or item.missing
+            if is_gone and not (is_needed or tasks_using(self._state, self._name, node_id)):
                 del self.records[node_id]
             elif node_id in self._answered and (complete or not (is_gone and item.users)):
                 self.records[node_id] = replace(item, restored_from=0)

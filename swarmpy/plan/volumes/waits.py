@@ -66,6 +66,22 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     return Wait(text, ", ".join(remedies))
 
 
+def for_missing(state: ClusterState, volume: Volume) -> Wait:
+    """Return the wait for a volume that has disappeared from its node."""
+    name, node = volume.name, node_name(state, volume.node_id)
+    if volume.driver != "local" or "device" in volume.options:
+        remedies = ["create it there again with its driver and options"]
+    else:
+        has_snapshots = state.cluster is not None and state.cluster.snapshots is not None
+        remedies = [f"restore it with 'swarmpy snapshot restore {name}'"] if has_snapshots else []
+        remedies.append(f"import a backup with 'swarmpy volume import --node {node}'")
+    return Wait(
+        f"{located(state, [name], volume.node_id)}, which was deleted outside swarmpy",
+        f"{', '.join(remedies)}, or start empty with 'swarmpy volume rm --force --node {node} {name}'",
+        is_complete=True,
+    )
+
+
 def for_restore(volume: Volume) -> Wait:
     """Return the wait for a volume's restore from a snapshot."""
     assert volume.restore is not None

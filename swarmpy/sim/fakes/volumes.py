@@ -121,6 +121,10 @@ class SimVolumes:
             if name in ("", key)
         ]
 
+    async def exists(self, name: str) -> bool:
+        """Return whether the volume exists."""
+        return bool(await self.find(name))
+
     def _containers(self, name: str) -> tuple[VolumeContainer, ...]:
         return tuple(
             VolumeContainer(

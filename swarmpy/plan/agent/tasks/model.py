@@ -160,6 +160,8 @@ class Create:
     devices: Request = NOTHING
     """Not part of `config`: the executor adds it after checking the host's device files."""
     rotate_logs: bool = False
+    expected_volumes: tuple[str, ...] = ()
+    """The volumes that must exist already."""
 
 
 @dataclass(frozen=True, slots=True)

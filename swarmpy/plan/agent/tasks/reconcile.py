@@ -90,6 +90,13 @@ def after_error(
     return msgspec.structs.replace(local, engine_error=error)
 
 
+def without_volumes(local: LocalTask, names: tuple[str, ...]) -> LocalTask:
+    """Return the task after volumes that it expects were not found."""
+    error = f"volume {', '.join(names)} has disappeared from this node, and the task does not start empty"
+    status = msgspec.structs.replace(local.status, missing_volumes=names)
+    return msgspec.structs.replace(local, status=status, engine_error=error)
+
+
 def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     """Return the next actions, with at most one Engine action per task, or () if converged.
 
@@ -318,7 +325,10 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
         key = image_copy_key(task.service_id, task.template)
         return (*reports, Pull(local.id, str(body["Image"]), task.auth, key))
     body = {**body, "Image": local.image or body["Image"]}
-    return (*reports, Create(local.id, task.name, body, connections, mounts, devices, task.rotate_logs))
+    create = Create(
+        local.id, task.name, body, connections, mounts, devices, task.rotate_logs, task.expected_volumes
+    )
+    return (*reports, create)
 
 
 def _has_payloads(node_state: WorkerState, local: LocalTask) -> bool:
