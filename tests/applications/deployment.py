@@ -224,7 +224,7 @@ def deployed(cluster: Cluster, application: Application, directory: Path) -> Ite
     """Deploy a copy of the project, and run the client from the moment that the command has succeeded."""
     deployment = Deployment(cluster, application, directory / application.name)
     shutil.copytree(PROJECTS / application.name, deployment.project)
-    _provide_images(cluster, application, directory)
+    provide_images(cluster, application, directory)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("POSTGRES_PASSWORD", "choose-one")
         assert f"https://{client.HOST}" in deployment.deploy()
@@ -236,7 +236,7 @@ def deployed(cluster: Cluster, application: Application, directory: Path) -> Ite
             yield deployment
 
 
-def _provide_images(cluster: Cluster, application: Application, directory: Path) -> None:
+def provide_images(cluster: Cluster, application: Application, directory: Path) -> None:
     """Give the manager the base image, and the lab's mirror of Docker Hub the databases."""
     cluster.engine("load", "-i", str(application.base.archive), node="m1", seconds=120)
     archives = {}

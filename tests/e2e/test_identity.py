@@ -40,6 +40,7 @@ def test_prune_during_restart_delay(cluster: Cluster) -> None:
 
     cluster.swarmpy("network", "create", "-d", "overlay", "back")
     flags = ["--network", "back", "--constraint", "node.hostname==w1", "--mount", "dst=/data"]
+    flags += ["--volume-affinity", "none"]  # or the task would wait for the pruned volume
     cluster.create("pruned", *flags, "--restart-delay", "10s", "--restart-max-attempts", "1")
     cluster.wait_running("pruned", 1)
     cluster.engine("kill", *cluster.container_ids("pruned", "w1"), node="w1")

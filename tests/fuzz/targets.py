@@ -93,6 +93,7 @@ from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, canary, dependencies, devices, disks, rebalance, releases, routes
 from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels.volumes import parse_leave
 from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster, Repository
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
@@ -1104,6 +1105,12 @@ def credential_files(text: str) -> None:
 def rebalance_opt_outs(text: str) -> None:
     with suppress(ValueError):
         assert str(rebalance.parse_skip(text)).lower() == text
+
+
+@target(_joined("data", "{{.Task.Slot}}", ",", " "))
+def volumes_to_leave(text: str) -> None:
+    with suppress(ValueError):
+        assert parse_leave(",".join(names := parse_leave(text))) == names
 
 
 @target(_joined("db", "Job_1", ":", ",", "started", "healthy", "completed", " ", "-", "²"))

@@ -24,7 +24,7 @@ from swarmpy.model.commands import ForgetVolume
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.plan.volumes.mounts import is_plain, tasks_using
+from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.ports import EngineError, VolumeError, Volumes
 from swarmpy.state.snapshot import ClusterState
 
@@ -97,7 +97,8 @@ class VolumeProxy:
     async def prune(self, request: web.Request) -> web.Response:
         """POST /volumes/prune. The Engine cannot leave volumes out by name, so they go one by one."""
         guard = await self._guard()
-        volumes = [item for item in await _find(guard.volumes) if is_plain(item)] if guard else []
+        listed = await _find(guard.volumes) if guard is not None else []
+        volumes = [item for item in listed if item.driver == "local" and not item.options]
         if guard is None or not any([await guard.is_known(volume) for volume in volumes]):
             return await self._forward(request)
         deleted, reclaimed = [], 0

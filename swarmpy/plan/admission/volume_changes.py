@@ -55,16 +55,17 @@ def check(
     found = [
         item for item in _departures(state, old, new) if item.successor and confirmed.isdisjoint(item.names)
     ]
-    if not found or _undoes_failure(state, old, new):
+    if not found or _undoes_failure(state, old, new, {item.path for item in found}):
         return
     first, names = found[0], ",".join(sorted({item.names[0] for item in found}))
-    carry_over = "copy the data with 'swarmpy volume export --stop' and 'swarmpy volume import' first, and "
+    carry_over = (
+        ". To take the data along, first scale the service to 0 and run 'swarmpy volume export' and 'import'"
+    )
     raise FailedPrecondition(
         f"service {new.name} has its data at {first.path} in volume {first.volume}, and would get "
-        f"{first.successor} there instead. To keep that data, mount this volume again. To change over, "
-        f"{carry_over if first.successor.startswith('volume ') else ''}confirm with --leave-volume "
-        f"{shlex.quote(names)} in a 'service update' that sets the mount, or with the label {LEAVE_LABEL} "
-        "under deploy.labels; no volume is deleted"
+        f"{first.successor} there instead: keep the volume, or confirm with --leave-volume "
+        f"{shlex.quote(names)} in a 'service update' (the label {LEAVE_LABEL}, under deploy.labels in a "
+        f"stack file), which deletes nothing{carry_over if first.successor.startswith('volume ') else ''}"
     )
 
 
@@ -81,12 +82,17 @@ def _left(labels: Mapping[str, str]) -> frozenset[str]:
     return frozenset()
 
 
-def _undoes_failure(state: ClusterState, old: Service, new: Service) -> bool:
+def _undoes_failure(state: ClusterState, old: Service, new: Service, paths: set[str]) -> bool:
     """Return whether the change goes back to the volumes from before an update that has not succeeded."""
     if not old.previous_spec or not _has_failed(state, old):
         return False
     previous = Service(id=old.id, name=old.name, spec=old.previous_spec)
-    return not any(_departures(state, previous, new))
+    before, after = (
+        {_path(mount): mount.source for mount in item.view.task_template.container.mounts}
+        for item in (previous, new)
+    )
+    is_same = all(before.get(path) == after.get(path) for path in paths)
+    return is_same and not any(item.successor for item in _departures(state, previous, new))
 
 
 def _has_failed(state: ClusterState, service: Service) -> bool:

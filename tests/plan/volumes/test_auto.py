@@ -268,12 +268,10 @@ def test_loss_of_an_anonymous_volume_is_announced_without_auto(cluster):
     assert "is lost when its task is replaced" in warning
 
 
-def test_changes_that_ask_for_an_empty_volume_say_so(cluster):
+def test_scaling_that_asks_for_an_empty_volume_says_so(cluster):
     cluster.deploy(stateful())
-    [warning] = cluster.deploy(stateful(mounts=[mount("next")]))
-    assert warning.startswith("volume next takes the place of data")
-    [warning] = cluster.deploy(stateful(replicas=2, mounts=[mount("next")], affinity="required"))
-    assert warning.startswith("volume next is not replicated")
+    [warning] = cluster.deploy(stateful(replicas=2, affinity="required"))
+    assert warning.startswith("volume data is not replicated")
 
 
 @pytest.mark.parametrize("stopped_first", [False, True])
