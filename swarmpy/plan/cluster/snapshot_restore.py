@@ -55,7 +55,7 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
     used = {entry.restic_id for _, entry in found}
     return Recovery(
         state.with_changes(changes, state.version, state.at),
-        missing=tuple(volume for volume, entry in recorded if entry is None),
+        missing=tuple(volume for volume, entry in recorded if entry is None and not volume.kept_for),
         skipped=tuple(entry for entry in manifest.volumes if entry.restic_id not in used),
     )
 
