@@ -91,7 +91,7 @@ RULES: dict[tuple[str, str], Rule] = {
         "GET /swarm", "POST /swarm/init", "POST /swarm/join", "POST /swarm/leave", "POST /swarm/update",
         "GET /swarm/unlockkey", "POST /swarm/unlock", "POST /nodes/{id}/update", "DELETE /nodes/{id}",
         "POST /networks/prune", "POST /networks/{id}/connect", "POST /networks/{id}/disconnect",
-        "POST /containers/create", "GET /containers/json",
+        "POST /containers/create", "GET /containers/json", "DELETE /volumes/{id}", "POST /volumes/prune",
         "GET /containers/{id}/top",  # the Engine passes its arguments to the node's ps
         "POST ~/backup", "POST ~/restore", "POST ~/reconnect", "GET ~/ca", "GET|POST ~/acme",
         "GET ~/doctor", "GET|POST ~/receivers", "DELETE ~/receivers/{id}", "POST ~/receivers/{id}/test",

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.api import render
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.volumes import LABEL
+from swarmpy.model.labels.volumes import LABEL, LEAVE_LABEL
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan import stack as stacks
 from swarmpy.plan.types import EMPTY_PLAN
@@ -258,7 +258,7 @@ def test_rollback_of_the_label_returns_to_a_single_writer(cluster):
 def test_rollback_to_a_spec_with_the_volume_finds_it(cluster):
     cluster.deploy(web(3))
     homes = cluster.where("web")
-    cluster.deploy(web(3, mounts=[{"Type": "tmpfs", "Target": "/5"}]))
+    cluster.deploy(web(3, mounts=[{"Type": "tmpfs", "Target": "/5"}], labels={LEAVE_LABEL: "media"}))
     assert cluster.service("web").shared_names == {"media"}
     cluster.roll_back("web")
     for _ in range(3):
