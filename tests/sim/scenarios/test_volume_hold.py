@@ -46,6 +46,7 @@ def test_hold_survives_a_failover_and_ends_with_a_move_or_by_itself(commit):
         await asyncio.sleep(20)
         assert [task.node_id for task in store.state.tasks if task.desired <= TaskState.RUNNING] == [""]
         if commit:
+            context.box(store.state.nodes[target].hostname).volumes.content["data"] = b""
             await submit(ReleaseVolume(names=("data",), node_id=source, holder="h", moved_to=target))
         await context.until(running_on, 90)
         assert running_on() == [target if commit else source]
