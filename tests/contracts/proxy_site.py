@@ -117,6 +117,8 @@ class Site:
         if request.path == "/die":
             await request.read()
             self.fatal.append(request.method)
+            if "instantly" not in request.query:
+                await asyncio.sleep(0.02)
             if "reset" in request.query:
                 linger = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 request.transport.get_extra_info("socket").setsockopt(*linger)

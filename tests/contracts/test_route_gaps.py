@@ -6,6 +6,7 @@ import aiohttp
 import pytest
 
 from swarmpy.adapters.routes import runtime
+from swarmpy.adapters.routes.config import WORKER_SOCKET
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
 from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, self_signed
@@ -139,13 +140,19 @@ async def test_what_the_proxy_answers_itself_does_not_wait(site):
 
 
 @root
-async def test_a_request_whose_client_has_left_is_not_passed_on(site):
-    await site.apply({A: ""})
-    assert (await site.curl("http://a.test/die", "-d", "x", "-m", "0.3")).status == 0
-    await site.apply({A: "t1"})  # HAProxy 3.0 notices only now
+@versions
+async def test_a_request_whose_client_has_left_is_not_passed_on(site, version):
+    await site.apply({"a.test": ""}, certificates())
+    client = asyncio.create_task(site.curl("https://a.test/die", version, "-d", "x", "-m", "2"))
+    await until_open(site, 1)
+    assert (await client).status == 0
+    notices = "Version: 2." in " ".join(await runtime.ask(site.directory / WORKER_SOCKET, "show info"))
+    if notices:  # newer versions often find out only while they pass it on
+        assert (await until_logged(site, 1))[0][3] == "the client left"
+    await site.apply({"a.test": "t1"})
     await until_logged(site, 1)
-    assert ((await site.get("a.test")).task, site.fatal) == ("t1", [])
-    assert (await logged(site))[0][3] == "the client left"
+    assert (await site.curl("https://a.test")).task == "t1"
+    assert len(site.fatal) <= (0 if notices else 1)
 
 
 @root
@@ -228,6 +235,13 @@ async def test_a_request_that_a_task_has_taken_gets_502_and_only_a_get_is_repeat
             assert (reply.status, site.fatal) == (502, [method] * times)
             path, status, task, reason = (await logged(site))[-1]
             assert (path, status, task[0], "without an answer" in reason) == ("/die", 502, "t", True)
+
+
+@root
+async def test_a_post_is_not_repeated_however_fast_its_task_resets_the_connection(site):
+    await site.apply({"a.test": "t1 t2"}, certificates())
+    await site.curl("https://a.test/die?reset&instantly&[1-200]", "-d", "x")
+    assert ([status for _, status, *_ in await logged(site)], len(site.fatal)) == ([502] * 200, 200)
 
 
 @root

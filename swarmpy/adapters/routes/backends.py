@@ -184,6 +184,10 @@ def _unanswered(route: Route) -> Iterator[str]:
     """
     yield " tcp-response inspect-delay 24d"
     yield " tcp-response content accept if !{ var(txn.last) -m found } { int(1),set-var(txn.last) -m found }"
+    # On a new connection these versions answer by themselves, also after a reset that the rules below miss.
+    yield ".if version_atleast(3.2)"
+    yield " tcp-response content accept if !{ bc_reused } { txn.conn_retries eq 0 }"
+    yield ".endif"
     yield " tcp-response content accept if { res.ver -m found }"
     yield f" tcp-response content lua.unanswered {route.idle_timeout:d} if WAIT_END"
 

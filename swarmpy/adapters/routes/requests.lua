@@ -15,6 +15,7 @@ local function fail(txn, status, reason, title, text)
   local reply = txn:reply({ status = status, body = PAGE:format(title, title, text) })
   reply:add_header("content-type", "text/html")
   reply:add_header("cache-control", "no-store")
+  reply:add_header("connection", "close")
   txn:set_var("txn.reason", reason)
   txn:done(reply)
 end
