@@ -6,7 +6,8 @@ import pytest
 
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import WEB_2, wait_until
+from tests.e2e.test_routes import ROUTE, wait_served
 from tests.e2e.traffic import traffic
 from tests.upgrade import release
 
@@ -111,3 +112,41 @@ def test_a_locked_cluster_of_0_2_is_upgraded_under_load_and_keeps_its_settings(l
     )
     runs = cluster.swarmpy("service", "ps", "--format", "{{.CurrentState}}", "migrate").stdout
     assert [line.split()[0] for line in runs.splitlines()] == ["Complete"]
+
+
+@pytest.mark.timeout(600)
+def test_a_site_on_0_3_is_upgraded_under_load_and_then_survives_a_bad_release(lab):
+    cluster = release.form(lab, release.check_out(lab.folder / "release", "0.3.0"))
+    names = cluster.workers + cluster.managers
+    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
+    cluster.create("shop", "--replicas", "2", "--route", ROUTE)
+    cluster.create("db", "--mount", "source=data,target=/data")
+    cluster.wait_running("db", 1)
+    cluster.swarmpy("exec", "db", "sh", "-c", "echo row >/data/table")
+    wait_served(cluster)
+
+    def containers():
+        return {(name, one): cluster.containers(one, name) for name in names for one in ("shop", "db")}
+
+    targets = (f"{lab.node(name).address}:80" for name in names)
+    with traffic(cluster, *targets, rate=20, host="shop.test") as load:
+        for name in names:
+            if name == "m2":  # an update works while the versions are mixed, but a new option does not
+                cluster.swarmpy("service", "update", "--image", WEB_2, "shop", seconds=120)
+                added = ("service", "update", "-d", "--route-add", f"{ROUTE},health=/", "shop")
+                assert "upgrade or demote m2, m3" in cluster.swarmpy(*added, check=False).stderr
+                wait_until(lambda: not cluster.stopping_count("shop"), 60, "the old tasks stop")
+            before = containers()
+            cluster.kill(name, "daemon")
+            labs.start(lab, lab.node(name), "daemon")
+            wait_version(cluster, name, __version__)
+            assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
+            assert containers() == before
+        cluster.swarmpy("swarm", "update", "--ingress-isolation", "on")
+        crash = ("service", "update", "--entrypoint", "false", "shop")
+        failed = cluster.swarmpy(*crash, check=False, seconds=120)
+        assert (failed.returncode, "rolled back" in failed.stderr) == (1, True), failed.stderr
+    load.assert_no_failures(min_requests=200)
+    assert containers() == before
+    cluster.swarmpy("service", "update", "--env-add", "A=1", "db", seconds=120)
+    assert cluster.swarmpy("exec", "db", "cat", "/data/table").stdout == "row\n"
