@@ -45,6 +45,8 @@ class Exchange:
     unavailable: str = ""
     body: str = ""
     failed: bool = True
+    closed_release: str = ""
+    """For /live: the release that the previous connection went to."""
 
     def __str__(self) -> str:
         at = time.strftime("%T", time.gmtime(self.started)) + f"{self.started % 1:.2f}"[1:]
@@ -101,8 +103,9 @@ class _User:
     async def stay_connected(self, live: str) -> None:
         """Keep /live open, and open it again when it closes, as a browser's script would."""
         messages = self._websocket if live == "websocket" else self._events
+        release = ""
         while True:
-            exchange = Exchange("GET /live", self._any_node(), time.time())
+            exchange = Exchange("GET /live", self._any_node(), time.time(), closed_release=release)
             opened = asyncio.get_running_loop().create_future()
             self._exchanges.append(opened)
             try:

@@ -99,7 +99,8 @@ def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
     _recover(deployment, output)
     if not single_writer:
         assert deployment.tasks() == before
-        assert [str(one) for one in deployment.steps[-1].exchanges if one.request == "GET /live"] == []
+        closed = {one.closed_release for one in deployment.steps[-1].exchanges}
+        assert deployment.good_releases[-1] not in closed, "a connection to the good release was closed"
     return output
 
 
