@@ -11,6 +11,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 
+from swarmpy.adapters.linux import http_probe
 from swarmpy.adapters.linux.h2c_probe import Http2Exchange
 from swarmpy.adapters.linux.http_probe import Http1Exchange
 from swarmpy.adapters.linux.sockets import ProcSockets
@@ -146,3 +147,9 @@ def test_the_grpc_health_check_passes_only_if_it_says_serving(message, status):
 )
 def test_a_grpc_server_that_rejects_a_get_has_answered(code, status):
     assert grpc_answer("/", lambda server: server.reset_stream(1, code)).status == status
+
+
+async def test_a_process_that_has_gone_is_reported_as_an_exit():
+    with subprocess.Popen(["true"]) as process:
+        pass
+    assert await http_probe.ask(process.pid, probe()) == Answer(error="the container has exited")

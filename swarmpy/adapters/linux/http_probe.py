@@ -22,6 +22,7 @@ from swarmpy.ports import NetworkError
 MAX_BYTES = 256 * 1024
 """How much of a reply is read while looking for its status."""
 CLOSED = Answer(error="the connection was closed")
+EXITED = Answer(error="the container has exited")
 NOT_HTTP = Answer(error="the reply is not HTTP/1.1: check the route's port and protocol")
 NOT_TLS = Answer(error="the TLS handshake failed: if the port serves plain HTTP, remove protocol=https")
 ONLY_TLS = Answer(error="the port speaks TLS: add protocol=https to the route")
@@ -44,7 +45,7 @@ async def ask(pid: int, probe: Probe) -> Answer:
         async with _connected(pid, probe, tls=probe.protocol == "https") as (reader, writer):
             answer = await _exchange(reader, writer, probe)
     except NetworkError as error:
-        return Answer(error=str(error))
+        return Answer(error=str(error)) if _is_running(pid) else EXITED
     except ssl.SSLError:
         return NOT_TLS
     except ConnectionResetError:
@@ -54,6 +55,10 @@ async def ask(pid: int, probe: Probe) -> Answer:
     # Servers with TLS meet a plain request by closing, with an alert, or with status 400.
     is_doubtful = probe.protocol != "https" and answer.status in (0, 400)
     return ONLY_TLS if is_doubtful and await _speaks_tls(pid, probe) else answer
+
+
+def _is_running(pid: int) -> bool:
+    return os.path.exists(f"/proc/{pid}/ns/net")
 
 
 async def _speaks_tls(pid: int, probe: Probe) -> bool:
