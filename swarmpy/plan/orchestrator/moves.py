@@ -16,6 +16,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.syntax.durations import parse_duration
 from swarmpy.plan.nodes.status import is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.slots import is_template_dirty
 from swarmpy.state.snapshot import ClusterState
 
 STARTED_LABEL = "io.swarmpy.move-started"
@@ -121,12 +122,20 @@ def as_replacement(service: Service, task: Task, displaced: Task | None, started
 
 
 def with_working_spec(service: Service, task: Task, displaced: Task | None) -> Task:
-    """Return the new `task`, with the spec of the `displaced` one while an update is paused: the service's
-    spec is then known to fail.
-    """
-    if displaced is None or service.update is None or not service.update.state.endswith("paused"):
+    """Return the new `task`, with the spec of the `displaced` one if the service's spec is known to fail."""
+    if displaced is None or not has_outlived_update(service, displaced):
         return task
     return replace(
         task, template=displaced.template, endpoint=displaced.endpoint, spec_version=displaced.spec_version,
         auth=displaced.auth,
     )  # fmt: skip
+
+
+def has_outlived_update(service: Service, task: Task) -> bool:
+    """Return whether the service's update is paused, or has given up on a routed task within its failure
+    ratio. That task would never leave its node, because it waits for a replacement that stays up.
+    """
+    state = service.update.state if service.update else ""
+    if state.endswith("completed") and service.view.routes:
+        return bool(is_template_dirty(service, task.template, task.endpoint))
+    return state.endswith("paused")

@@ -16,7 +16,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.modes.global_ import is_eligible
-from swarmpy.plan.orchestrator.moves import is_unfinished_move
+from swarmpy.plan.orchestrator.moves import has_outlived_update, is_unfinished_move
 from swarmpy.plan.orchestrator.restart import restart_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, may_restart, occupants
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, is_template_dirty
@@ -148,15 +148,7 @@ class UpdateIndex:
         if successor and others:
             self.replaced[slot.slot_key] = (others, successor)
         if old and not new:
-            retry_at = _retry_at(state, slot, service)
-            if retry_at is None:  # no retry: let the other slots proceed
-                self.done[slot.slot_key] = slot.newest.state_since
-            elif not isinstance(slot.slot_key, str) or _accepts_tasks(node):
-                self.dirty[slot.slot_key] = retry_at
-                if all(map(_is_unplaced, current)):
-                    self.unplaced.add(slot.slot_key)
-            else:
-                self.frozen[slot.slot_key] = retry_at
+            self._classify_outdated(state, service, slot, old)
             return
         done_at = _done_at(slot, deciding) if updated else 0  # 0: not touched by this update
         if isinstance(slot.slot_key, str) and not _accepts_tasks(node) and all(map(_cannot_run, new)):
@@ -165,6 +157,20 @@ class UpdateIndex:
             self._mark_in_flight(state, slot)
         elif done_at:
             self.done[slot.slot_key] = done_at
+
+    def _classify_outdated(self, state: ClusterState, service: Service, slot: Slot, old: list[Task]) -> None:
+        """Classify a slot that is occupied only by the dirty tasks `old`."""
+        if len(old) > 1 and is_unfinished_move(old[-1]) and has_outlived_update(service, old[-1]):
+            return  # another attempt would cancel the move
+        retry_at = _retry_at(state, slot, service)
+        if retry_at is None:  # no retry: let the other slots proceed
+            self.done[slot.slot_key] = slot.newest.state_since
+        elif not isinstance(slot.slot_key, str) or _accepts_tasks(state.nodes.get(slot.slot_key)):
+            self.dirty[slot.slot_key] = retry_at
+            if all(map(_is_unplaced, old)):
+                self.unplaced.add(slot.slot_key)
+        else:
+            self.frozen[slot.slot_key] = retry_at
 
     def _mark_in_flight(self, state: ClusterState, slot: Slot) -> None:
         self.in_flight.add(slot.slot_key)

@@ -282,3 +282,16 @@ def test_scaling_during_an_update_does_not_end_its_checks():
     assert site.demand() == PASS
     site.crash(first)
     assert site.service.update.state == "rollback_started"
+
+
+def test_a_task_that_an_update_has_given_up_on_moves_with_its_own_spec():
+    site = Site(FailureAction="continue")
+    template = {"ContainerSpec": {"Image": "app:2"}, "RestartPolicy": {"Condition": "none"}}
+    site.deploy("web", ROUTE, template=template, **site.config)
+    site.crash(site.newest())
+    site.advance(60)
+    assert site.service.update.state == "completed"
+    old = drain(site)
+    site.advance(1)
+    site.start(site.newest())
+    assert (site.images(), site.running("web")[0].id != old.id) == (["app:1"], True)
