@@ -81,14 +81,12 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
     provide_images(cluster, catalog.DJANGO, tmp_path)
     deployment = Deployment(cluster, catalog.DJANGO, project)
 
-    [warning] = deploy(1)
-    assert "only its image declares a volume at /data, which is kept" in warning
-    states = cluster.swarmpy("stack", "ps", "--format", "{{.CurrentState}}", STACK).stdout
-    assert [line.split()[0] for line in states.splitlines()] == ["Running"] * 4
+    warnings = deploy(1)
+    first_states = cluster.swarmpy("stack", "ps", "--format", "{{.CurrentState}}", STACK).stdout
     ask("create table kept as select 'row'", "set('kept', 'value')")
 
     before = deployment.tasks("redis") | deployment.tasks("db")
-    assert deploy(2) == []
+    warnings += deploy(2)
     assert before.keys().isdisjoint(deployment.tasks("redis") | deployment.tasks("db"))
     assert_data_is_there()
 
@@ -99,6 +97,9 @@ def test_data_survives_an_update_a_drain_and_the_removal_of_the_stack(
         assert node not in deployment.tasks(service).values()
         deployment.swarmpy("node", "update", "--availability", "active", node)
 
-    deployment.swarmpy("stack", "rm", "--detach=false", STACK)
-    assert deploy(3) == []
+    deployment.swarmpy("stack", "rm", STACK)
+    warnings += deploy(3)
     assert_data_is_there()
+
+    assert [line.split()[0] for line in first_states.splitlines()] == ["Running"] * 4
+    assert ["only its image declares a volume at /data, which is kept" in text for text in warnings] == [True]

@@ -71,7 +71,7 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
                 node,
             )
     [name] = volumes(cluster, first["Node"])
-    wait_until(lambda: name in cluster.swarmpy("inspect", first["ID"]).stdout, 30, "the volume is kept")
+    wait_until(lambda: name in cluster.docker("inspect", first["ID"]).stdout, 30, "the volume is kept")
     assert [task["ID"] for task in cluster.tasks("db")] == [first["ID"]]
 
     cluster.swarmpy("service", "rm", "db")  # the Engine would delete the volume with its first container
@@ -87,15 +87,14 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     cluster.kill(first["Node"], "node")
     wait_until(lambda: any(task["Node"] != first["Node"] for task in cluster.tasks("db")), 90, "it moves")
     assert sql("select count(*) from pg_tables where tablename = 'rows'") == "0\n"
-    assert (
-        "Started without its data" in cluster.swarmpy("doctor", "--cluster", check=False, seconds=90).stdout
-    )
+    assert "stayed on node" in cluster.swarmpy("doctor", "--cluster", check=False, seconds=90).stdout
     cluster.start(first["Node"], "node")
     wait_until(lambda: cluster.nodes()[first["Node"]]["Status"] == "Ready", 60, "the node is back")
     cluster.swarmpy("volume", "use", "--node", first["Node"], name)
     assert sql("select * from rows") == "kept\n"
 
     cluster.swarmpy("service", "scale", "db=0")
+    wait_until(lambda: not cluster.container_ids("db", first["Node"]), 60, "it has stopped")
     archive = str(lab.folder / "db.tar")
     cluster.swarmpy("volume", "export", "--node", first["Node"], name, archive)
     cluster.swarmpy("volume", "import", "--node", first["Node"], "named", archive)
