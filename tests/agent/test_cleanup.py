@@ -114,10 +114,10 @@ def test_unremovable_container_does_not_block_others(monkeypatch: pytest.MonkeyP
         await rig.loop.spawn(rig.process, rig.agent.stop())
         stuck, *_ = [rig.add_container(key, **{NODE_LABEL: "n1"}) for key in ("t1", "t2", "t3")]
 
-        async def busy(self: SimEngine, container_id: str) -> None:
+        async def busy(self: SimEngine, container_id: str, **options: bool) -> None:
             if container_id == stuck:
                 raise EngineError("device or resource busy")
-            await remove(self, container_id)
+            await remove(self, container_id, **options)
 
         monkeypatch.setattr(SimEngine, "remove", busy)
         await rig.loop.spawn(rig.process, force_remove_containers(rig.agent._engine, "cluster1", "n1"))

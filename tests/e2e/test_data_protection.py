@@ -89,6 +89,7 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     assert sql("select count(*) from pg_tables where tablename = 'rows'") == "0\n"
     assert "stayed on node" in cluster.swarmpy("doctor", "--cluster", check=False, seconds=90).stdout
     cluster.start(first["Node"], "node")
+    cluster.start(first["Node"], "daemon")  # a lab that was made without a cluster starts none
     wait_until(lambda: cluster.nodes()[first["Node"]]["Status"] == "Ready", 60, "the node is back")
     cluster.swarmpy("volume", "use", "--node", first["Node"], name)
     assert sql("select * from rows") == "kept\n"

@@ -51,7 +51,8 @@ def removal(local: LocalTask | None, container: Container) -> Remove:
 
 def kept_paths(config: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the paths at which a create request mounts kept volumes."""
-    return tuple(mount["Target"] for mount in config["HostConfig"].get("Mounts", ()) if _is_kept(mount))
+    mounts = config.get("HostConfig", {}).get("Mounts", ())
+    return tuple(mount["Target"] for mount in mounts if _is_kept(mount))
 
 
 def without_mounts(config: Mapping[str, Any], paths: Collection[str]) -> dict[str, Any]:
