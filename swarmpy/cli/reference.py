@@ -9,7 +9,7 @@ import sys
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser import registry as commands
 from swarmpy.cli.parser.definitions import Command
-from swarmpy.cli.parser.help_text import flag_help
+from swarmpy.cli.parser.help_text import flag_help, format_examples
 
 _INTRODUCTION = """# The `swarmpy` command
 
@@ -40,9 +40,11 @@ An unknown field is an error; an empty field or a missing label is not.
 
 
 def _command_section(command: Command, path: str) -> list[str]:
-    lines = [f"## {path}", "", f"{command.help}.", "", f"    {command.usage(path)}", ""]
+    lines = [f"### {path}", "", f"{command.help}.", "", f"    {command.usage(path)}", ""]
     if command.aliases:
         lines += [f"Aliases: {', '.join(command.aliases)}.", ""]
+    if command.examples:
+        lines += ["```sh", format_examples(command, ""), "```", ""]
     if command.flags:
         lines += ["| Flag | Value | Meaning |", "|---|---|---|"]
         for flag in sorted(command.flags, key=lambda item: item.name):
@@ -61,16 +63,23 @@ def _capture_help(name: str) -> str:
     return result.stdout.strip()
 
 
+def _sections_of(name: str) -> list[str]:
+    """Return the section of a top-level command, or those of a group's commands."""
+    if name in commands.GROUPS:
+        group = commands.load_group(name).commands
+        return [line for one in group for line in _command_section(one, f"swarmpy {name} {one.name}")]
+    command = commands.load_top_level(name)
+    own_help = ["```", _capture_help(name), "```", ""] if command.raw else []
+    return _command_section(command, f"swarmpy {name}") + own_help
+
+
 def render_page() -> str:
     """Render the page as Markdown."""
     lines = [_INTRODUCTION]
-    for name in commands.TOP_LEVEL:
-        lines += _command_section(commands.load_top_level(name), f"swarmpy {name}")
-        if name in ("daemon", "lab", "sim"):  # these have their own argparse help
-            lines += ["```", _capture_help(name), "```", ""]
-    for name in commands.GROUPS:
-        for command in commands.load_group(name).commands:
-            lines += _command_section(command, f"swarmpy {name} {command.name}")
+    for heading, names in commands.SECTIONS.items():
+        lines += [f"## {heading}", ""]
+        for name in names:
+            lines += _sections_of(name)
     return "\n".join(lines).rstrip() + "\n"
 
 

@@ -73,7 +73,8 @@ class Command:
 
     `completes` is the object kind to complete arguments from, such as "service", or a tuple of words.
     `options_first` stops flag parsing at the first argument, as in `service create IMAGE COMMAND -x`. A `raw`
-    command has its own parser and receives its arguments unparsed.
+    command has its own parser and receives its arguments unparsed. `examples` maps a purpose to its shell
+    command.
     """
 
     __slots__ = (
@@ -81,6 +82,7 @@ class Command:
         "arg_count",
         "args",
         "completes",
+        "examples",
         "flags",
         "handler",
         "help",
@@ -92,7 +94,8 @@ class Command:
     def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  same as argparse
                  count: tuple[int, int] = (0, 0),
                  flags: tuple[Flag, ...] = (), aliases: tuple[str, ...] = (), options_first: bool = False,
-                 completes: str | tuple[str, ...] = "", raw: bool = False) -> None:  # fmt: skip
+                 completes: str | tuple[str, ...] = "", raw: bool = False,
+                 examples: dict[str, str] | None = None) -> None:  # fmt: skip
         self.name = name
         self.help = help
         self.handler = handler
@@ -103,6 +106,7 @@ class Command:
         self.options_first = options_first
         self.completes = completes
         self.raw = raw
+        self.examples = examples or {}
 
     def usage(self, path: str) -> str:
         """Return the usage line for this command when invoked as `path`, e.g. "swarmpy service ls"."""

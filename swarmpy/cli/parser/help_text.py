@@ -6,7 +6,7 @@ import os
 import textwrap
 
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.registry import GLOBAL_FLAGS, GROUPS, TOP_LEVEL
+from swarmpy.cli.parser.registry import GLOBAL_FLAGS, SECTIONS, summary
 
 
 def terminal_width() -> int:
@@ -47,9 +47,14 @@ def _format_flags(flags: tuple[Flag, ...]) -> list[str]:
     return lines
 
 
-def _format_commands(pairs: list[tuple[str, str]]) -> list[str]:
-    column = max(len(name) for name, _ in pairs) + 2
-    return [f"  {name.ljust(column)}{text}" for name, text in pairs]
+def _format_commands(pairs: list[tuple[str, str]], name_width: int) -> list[str]:
+    return [f"  {name.ljust(name_width)}  {text}" for name, text in pairs]
+
+
+def format_examples(command: Command, indent: str) -> str:
+    """Return a command's examples as shell text, each below a comment with its purpose."""
+    text = "\n\n".join(f"# {purpose}\n{line}" for purpose, line in command.examples.items())
+    return textwrap.indent(text, indent)
 
 
 def command_help(command: Command, path: str) -> str:
@@ -64,6 +69,8 @@ def command_help(command: Command, path: str) -> str:
         ]
     if command.flags:
         lines += ["", "Options:", *_format_flags(command.flags)]
+    if command.examples:  # last, so that a long list of options does not push them off the screen
+        lines += ["", "Examples:", format_examples(command, "  ")]
     return "\n".join(lines)
 
 
@@ -71,24 +78,16 @@ def group_help(group: CommandGroup) -> str:
     """Return the help for a command group."""
     path = f"swarmpy {group.name}"
     lines = [f"Usage:  {path} COMMAND", "", group.help, "", "Commands:"]
-    lines += _format_commands(sorted((command.name, command.help) for command in group.commands))
+    pairs = sorted((command.name, command.help) for command in group.commands)
+    lines += _format_commands(pairs, max(len(name) for name, _ in pairs))
     return "\n".join([*lines, "", f"Run '{path} COMMAND --help' for more information on a command."])
 
 
 def root_help() -> str:
     """Return the top-level help."""
-    lines = [
-        "Usage:  swarmpy [OPTIONS] COMMAND",
-        "",
-        "Run containers across a cluster of hosts",
-        "",
-        "Commands:",
-    ]
-    lines += _format_commands([(name, text) for name, (text, _) in TOP_LEVEL.items()])
-    lines += [
-        "",
-        "Management Commands:",
-        *_format_commands([(name, text) for name, (text, _) in GROUPS.items()]),
-    ]
+    lines = ["Usage:  swarmpy [OPTIONS] COMMAND", "", "Run containers across a cluster of hosts"]
+    name_width = max(len(name) for names in SECTIONS.values() for name in names)
+    for heading, names in SECTIONS.items():
+        lines += ["", f"{heading}:", *_format_commands([(name, summary(name)) for name in names], name_width)]
     lines += ["", "Options:", *_format_flags(GLOBAL_FLAGS)]
     return "\n".join([*lines, "", "Run 'swarmpy COMMAND --help' for more information on a command."])

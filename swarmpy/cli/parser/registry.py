@@ -47,7 +47,7 @@ TOP_LEVEL = {
     "events": ("Stream the events of the whole cluster", "swarmpy.cli.commands.system.table"),
     "version": ("Show the versions of the client, daemon and nodes", "swarmpy.cli.commands.system.table"),
     "explain": (
-        "Explain the placement of a task or service, or why it is not running",
+        "Explain where a service runs, or why it does not",
         "swarmpy.cli.commands.system.table",
     ),
     "stats": ("Display the live resource usage of tasks on all nodes", "swarmpy.cli.commands.system.table"),
@@ -77,6 +77,37 @@ TOP_LEVEL = {
     "completion": ("Print a shell completion script", "swarmpy.cli.commands.system.table"),
 }
 
+SECTIONS = {
+    "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image"),
+    "Observe and debug": (
+        "dashboard",
+        "explain",
+        "stats",
+        "events",
+        "exec",
+        "cp",
+        "port-forward",
+        "doctor",
+        "net",
+    ),
+    "Manage the cluster": (
+        "init",
+        "join",
+        "join-token",
+        "leave",
+        "node",
+        "swarm",
+        "info",
+        "notify",
+        "system",
+    ),
+    "Back up and migrate": ("snapshot", "backup", "restore", "import"),
+    "Control access": ("context", "user", "grant"),
+    "Set up this machine": ("install", "uninstall", "daemon", "completion", "version", "ssh-relay"),
+    "Try and test": ("lab", "sim"),
+}
+"""The headings of `swarmpy --help` and of the reference page, with everyday commands first."""
+
 GLOBAL_FLAGS = (
     Flag("context", STRING, "Context to use (default: SWARMPY_CONTEXT or the current one)", short="c"),
     Flag(
@@ -88,6 +119,11 @@ GLOBAL_FLAGS = (
     ),
     Flag("version", BOOL, "Print the version and quit", short="v"),
 )
+
+
+def summary(name: str) -> str:
+    """Return the one-line help of a top-level command or group, without importing it."""
+    return (TOP_LEVEL.get(name) or GROUPS[name])[0]
 
 
 def load_group(command_name: str) -> CommandGroup:

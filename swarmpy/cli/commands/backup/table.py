@@ -22,6 +22,11 @@ GROUP = CommandGroup(
             args="FILE|-",
             count=(1, 1),
             flags=(PASSPHRASE_FILE, Flag("quiet", BOOL, "Print only errors", short="q")),
+            examples={
+                "Write the cluster state to a file; 'swarmpy snapshot' also covers volumes": (
+                    "swarmpy backup cluster.backup"
+                ),
+            },
         ),
         Command(
             "restore",
@@ -51,6 +56,13 @@ GROUP = CommandGroup(
                 ),
                 Flag("no-notify", BOOL, "Leave out the receivers of notifications, as for a trial restore"),
             ),
+            examples={
+                "Check a backup without restoring it": "swarmpy restore --dry-run cluster.backup",
+                "Rebuild a lost cluster from its latest snapshot, on a new machine": (
+                    "swarmpy restore --from-snapshot s3:https://s3.example.com/backups \\\n"
+                    "  --password-file password --env-file s3.env"
+                ),
+            },
         ),
     ),
 )

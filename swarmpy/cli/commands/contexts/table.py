@@ -26,6 +26,11 @@ GROUP = CommandGroup(
                     'Read the token from a file, or from stdin with "-" (default: SWARMPY_TOKEN)',
                 ),
             ),
+            examples={
+                "Remember a cluster, for 'swarmpy context use prod'": (
+                    "swarmpy context create prod ssh://admin@m1.example.com"
+                ),
+            },
         ),
         Command(
             "ls",

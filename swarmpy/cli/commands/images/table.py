@@ -24,6 +24,9 @@ GROUP = CommandGroup(
                 ),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
+            examples={
+                "Let all nodes run an image that was built on this manager": "swarmpy image push shop:2",
+            },
         ),
         Command(
             "ls",

@@ -23,6 +23,11 @@ GROUP = CommandGroup(
                     "tcp://HOST[:PORT] (required)",
                 ),
             ),
+            examples={
+                "Write the stacks of a Docker swarm to the directory stacks": (
+                    "swarmpy import --from ssh://admin@old-manager stacks"
+                ),
+            },
         ),
     ),
 )

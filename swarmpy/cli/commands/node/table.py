@@ -46,6 +46,12 @@ GROUP = CommandGroup(
                     default="worker",
                 ),
             ),
+            examples={
+                "Add a worker": "swarmpy node add ssh://admin@w1",
+                "Add two managers; a cluster with three survives the loss of one": (
+                    "swarmpy node add --role manager ssh://admin@m2 ssh://admin@m3"
+                ),
+            },
         ),
         Command(
             "inspect",
@@ -88,6 +94,12 @@ GROUP = CommandGroup(
                 ),
                 Flag("wait", BOOL, "Show progress until the tasks that must leave the node have stopped"),
             ),
+            examples={
+                "Move the tasks off a node before maintenance": (
+                    "swarmpy node update --availability drain --wait w1"
+                ),
+                "Let it take tasks again": "swarmpy node update --availability active w1",
+            },
         ),
         Command(
             "promote",

@@ -24,6 +24,11 @@ GROUP = CommandGroup(
                     "url-file", STRING, "Read the URL from a file, which keeps it out of the shell's history"
                 ),
             ),
+            examples={
+                "Send problems to the Apprise URL in a file": (
+                    "swarmpy notify add --name ops --url-file slack-url.txt"
+                ),
+            },
         ),
         Command(
             "ls",

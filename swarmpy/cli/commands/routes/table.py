@@ -29,6 +29,9 @@ GROUP = CommandGroup(
                 *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "since", "tail")),
                 Flag("format", STRING, "Format output: 'json', or a Go template"),
             ),
+            examples={
+                "Follow the requests to a service as they arrive on any node": "swarmpy route logs -f web",
+            },
         ),
     ),
 )

@@ -23,7 +23,7 @@ _UPDATE_FLAGS = (
 )
 
 
-def _build_group(kind: str, *create_flags: Flag) -> CommandGroup:
+def _build_group(kind: str, example: str, *create_flags: Flag) -> CommandGroup:
     metavar, module = kind.upper(), "swarmpy.cli.commands.secrets_configs.handlers:"
     single, multiple = f"{metavar} FILE|-", f"{metavar} [{metavar}...]"
     commands = (
@@ -34,6 +34,7 @@ def _build_group(kind: str, *create_flags: Flag) -> CommandGroup:
             args=single,
             count=(2, 2),
             flags=(*create_flags, *_CREATE_FLAGS),
+            examples={"Store the content of a file": f"swarmpy {kind} create {example}"},
         ),
         Command(
             "inspect",
@@ -62,10 +63,11 @@ def _build_group(kind: str, *create_flags: Flag) -> CommandGroup:
             count=(2, 2),
             flags=_UPDATE_FLAGS,
             completes=kind,
+            examples={"Roll out the new content of a file": f"swarmpy {kind} update {example}"},
         ),
     )
     return CommandGroup(kind, f"Manage {kind}s", commands)
 
 
-SECRET = _build_group("secret", _DRIVER)
-CONFIG = _build_group("config")
+SECRET = _build_group("secret", "db_password ./password.txt", _DRIVER)
+CONFIG = _build_group("config", "site.conf ./site.conf")

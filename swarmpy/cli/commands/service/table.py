@@ -42,6 +42,14 @@ GROUP = CommandGroup(
             count=(1, -1),
             flags=create_flags(),
             options_first=True,
+            examples={
+                "Run three replicas, reachable on port 8080 of every node": (
+                    "swarmpy service create --name web --replicas 3 --publish 8080:80 nginx"
+                ),
+                "Serve a host name over HTTPS": (
+                    "swarmpy service create --name web --route www.example.com,port=80 nginx"
+                ),
+            },
         ),
         Command(
             "inspect",
@@ -60,6 +68,12 @@ GROUP = CommandGroup(
             count=(1, 1),
             flags=LOGS_FLAGS,
             completes="service",
+            examples={
+                "Show the latest lines of all tasks, and follow them": (
+                    "swarmpy service logs -f --tail 20 web"
+                ),
+                "Show the last hour, with timestamps": "swarmpy service logs -t --since 1h web",
+            },
         ),
         Command(
             "ls",
@@ -78,6 +92,11 @@ GROUP = CommandGroup(
             count=(1, -1),
             flags=PS_FLAGS,
             completes="service",
+            examples={
+                "Show where the tasks run, and why earlier ones failed": (
+                    "swarmpy service ps --no-trunc web"
+                ),
+            },
         ),
         Command(
             "rebalance",
@@ -150,6 +169,9 @@ GROUP = CommandGroup(
             count=(1, -1),
             flags=(DETACH,),
             completes="service",
+            examples={
+                "Set the number of replicas of two services": "swarmpy service scale web=5 worker=2",
+            },
         ),
         Command(
             "update",
@@ -159,6 +181,12 @@ GROUP = CommandGroup(
             count=(1, 1),
             flags=update_flags(),
             completes="service",
+            examples={
+                "Roll out a new image": "swarmpy service update --image shop:2 web",
+                "Give it a tenth of the requests until 'swarmpy service promote web'": (
+                    "swarmpy service update --canary 10% --image shop:2 web"
+                ),
+            },
         ),
     ),
 )

@@ -69,12 +69,22 @@ GROUP = CommandGroup(
                     'Read the repository back in this many weekly parts, or "none" (default 12)',
                 ),
             ),
+            examples={
+                "Take a snapshot to S3 every day, and keep a week of them": (
+                    "swarmpy snapshot configure --repo s3:https://s3.example.com/backups \\\n"
+                    "  --password-file password --env-file s3.env --keep daily=7"
+                ),
+                "Show the settings": "swarmpy snapshot configure",
+            },
         ),
         Command(
             "create",
             "Take a snapshot of the cluster state, the pushed images and all volumes",
             "swarmpy.cli.commands.snapshots.handlers:create",
             flags=_FOLLOW_FLAGS,
+            examples={
+                "Take a snapshot now, and wait for the result": "swarmpy snapshot create",
+            },
         ),
         Command(
             "ls",
@@ -90,6 +100,9 @@ GROUP = CommandGroup(
                     "List each volume's last good snapshot, also of removed volumes and lost nodes",
                 ),
             ),
+            examples={
+                "Check when each volume was last stored": "swarmpy snapshot ls --volumes",
+            },
         ),
         Command(
             "restore",
@@ -108,6 +121,14 @@ GROUP = CommandGroup(
                 Flag("overwrite", BOOL, "Replace data that the volume has, and restart its tasks"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
+            examples={
+                "Restore yesterday's data as a second volume": (
+                    "swarmpy snapshot restore --at 24h --as shop_data_yesterday shop_data"
+                ),
+                "Replace a volume's data with its latest snapshot": (
+                    "swarmpy snapshot restore --overwrite shop_data"
+                ),
+            },
         ),
         Command(
             "verify",

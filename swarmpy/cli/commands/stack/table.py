@@ -78,6 +78,12 @@ GROUP = CommandGroup(
             count=(1, 1),
             flags=_DEPLOY_FLAGS,
             completes="stack",
+            examples={
+                "Deploy compose.yaml from this directory as the stack shop": "swarmpy stack deploy shop",
+                "Show what another file would change, without applying it": (
+                    "swarmpy stack deploy --plan -c production.yaml shop"
+                ),
+            },
         ),
         Command(
             "diff",
@@ -104,6 +110,9 @@ GROUP = CommandGroup(
             count=(1, -1),
             flags=LOGS_FLAGS,
             completes="stack",
+            examples={
+                "Follow two services of the stack shop": "swarmpy stack logs -f shop web db",
+            },
         ),
         Command(
             "ls", "List stacks", "swarmpy.cli.commands.stack.handlers:ls", aliases=("list",), flags=(FORMAT,)
@@ -136,6 +145,12 @@ GROUP = CommandGroup(
             count=(1, 1),
             flags=_ROLLBACK_FLAGS,
             completes="stack",
+            examples={
+                "Return to the last successful release before the current one": (
+                    "swarmpy stack rollback shop"
+                ),
+                "Show what a return to release 3 would change": "swarmpy stack rollback --plan --to 3 shop",
+            },
         ),
         Command(
             "services",

@@ -155,6 +155,14 @@ GROUP = CommandGroup(
                 ),
                 Flag("force-new-cluster", BOOL, "Force create a new cluster from current state"),
             ),
+            examples={
+                "Create a cluster that the other nodes reach at this address": (
+                    "swarmpy init --advertise-addr 192.0.2.10"
+                ),
+                "Also accept the terms of Let's Encrypt, to get certificates for routes": (
+                    "swarmpy init --advertise-addr 192.0.2.10 --acme-agree"
+                ),
+            },
         ),
         Command(
             "join",
@@ -172,6 +180,14 @@ GROUP = CommandGroup(
                     'Read the token from a file, or from stdin with "-" (swarmpy extension)',
                 ),
             ),
+            examples={
+                "Join with the token that 'swarmpy join-token worker' prints on a manager": (
+                    "swarmpy join --token TOKEN 192.0.2.10:2377"
+                ),
+                "Keep the token out of the shell's history": (
+                    "swarmpy join --token-file token.txt 192.0.2.10:2377"
+                ),
+            },
         ),
         Command(
             "join-token",
@@ -181,6 +197,9 @@ GROUP = CommandGroup(
             count=(1, 1),
             completes=("worker", "manager"),
             flags=(QUIET_TOKEN, Flag("rotate", BOOL, "Rotate join token")),
+            examples={
+                "Print the command that joins a machine as a worker": "swarmpy join-token worker",
+            },
         ),
         Command(
             "leave",
@@ -230,6 +249,14 @@ GROUP = CommandGroup(
                     'Default volume affinity ("auto", "preferred", "required", "none"; swarmpy extension)',
                 ),
             ),
+            examples={
+                "Accept the terms of Let's Encrypt, to get certificates for routes": (
+                    "swarmpy swarm update --acme-agree"
+                ),
+                "Let users connect to the managers with their tokens": (
+                    "swarmpy swarm update --api-port 2376"
+                ),
+            },
         ),
         Command(
             "ca",

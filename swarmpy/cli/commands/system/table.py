@@ -28,6 +28,11 @@ GROUP = CommandGroup(
                 Flag("since", STRING, 'Also show past events since a timestamp or a duration ago ("42m")'),
                 Flag("until", STRING, 'Stop at a timestamp or a duration ago ("0s" is now)'),
             ),
+            examples={
+                "List the task failures of the last hour, and exit": (
+                    "swarmpy events --since 1h --until 0s --filter event=fail"
+                ),
+            },
         ),
         Command(
             "version",
@@ -43,6 +48,12 @@ GROUP = CommandGroup(
             count=(1, 1),
             completes="service",
             flags=(Flag("json", BOOL, "Print the full response as JSON"),),
+            examples={
+                "Find out why a service is not running": "swarmpy explain web",
+                "Find the route that serves a URL, and what is wrong with it": (
+                    "swarmpy explain https://shop.example.com/api"
+                ),
+            },
         ),
         Command(
             "stats",
@@ -64,6 +75,9 @@ GROUP = CommandGroup(
                 Flag("port", UINT, "Port to listen on, on 127.0.0.1 (default: any free port)", short="p"),
                 Flag("read-only", BOOL, "Refuse all changes to the cluster"),
             ),
+            examples={
+                "Look at a remote cluster from this machine": "swarmpy -H ssh://admin@m1 dashboard",
+            },
         ),
         Command(
             "doctor",
@@ -81,6 +95,12 @@ GROUP = CommandGroup(
                 Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),
                 Flag("without", LIST, "Only check the loss of this node, together with any further NODEs"),
             ),
+            examples={
+                "Check this host": "swarmpy doctor",
+                "Check all nodes, and whether the services would survive the loss of one": (
+                    "swarmpy doctor --cluster"
+                ),
+            },
         ),
         Command(
             "install",

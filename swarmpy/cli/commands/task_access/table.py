@@ -24,6 +24,10 @@ GROUP = CommandGroup(
                 Flag("user", STRING, "User to run as: NAME|UID[:GROUP|GID]", short="u"),
                 Flag("workdir", STRING, "Working directory inside the container", short="w"),
             ),
+            examples={
+                "Open a shell in the second replica of web": "swarmpy exec -it web.2 sh",
+                "Dump a database to this machine": "swarmpy exec -u postgres db pg_dump shop > shop.sql",
+            },
         ),
         Command(
             "cp",
@@ -41,6 +45,9 @@ GROUP = CommandGroup(
                 Flag("follow-link", BOOL, "If SRC is a symbolic link, copy its target", short="L"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
             ),
+            examples={
+                "Copy a directory from the second replica of web": "swarmpy cp web.2:/var/log/nginx ./logs",
+            },
         ),
         Command(
             "port-forward",
@@ -50,6 +57,9 @@ GROUP = CommandGroup(
             count=(2, -1),
             completes="service",
             flags=(Flag("address", ADDRESSES, "Local IP address to listen on", default="127.0.0.1"),),
+            examples={
+                "Reach port 5432 of db at 127.0.0.1:15432": "swarmpy port-forward db 15432:5432",
+            },
         ),
     ),
 )

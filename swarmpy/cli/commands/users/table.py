@@ -67,6 +67,11 @@ GROUP = CommandGroup(
                 _EXPIRES,
                 *_DOCKER_FLAGS,
             ),
+            examples={
+                "Let a pipeline deploy one stack for 90 days": (
+                    "swarmpy user create ci --role deployer --stack shop --expires 90d"
+                ),
+            },
         ),
         Command(
             "inspect",

@@ -63,6 +63,11 @@ GROUP = CommandGroup(
                 _QUIET,
                 Flag("to", STRING, "Target node (required)"),
             ),
+            examples={
+                "Move a volume, and the tasks that use it, to the node w2": (
+                    "swarmpy volume move shop_data --to w2"
+                ),
+            },
         ),
         Command(
             "use",
