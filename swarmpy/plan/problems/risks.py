@@ -14,15 +14,15 @@ from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.problems.registry import Source
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.snapshots.exclusion import excluded_names
 from swarmpy.plan.snapshots.schedule import settings_of
-from swarmpy.plan.snapshots.selection import excluded_by_mounts
 from swarmpy.plan.snapshots.status import protections
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.divergence import Divergence, divergences
 from swarmpy.plan.volumes.inference import common_volumes, separate_volumes, stays_at_one
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
-from swarmpy.plan.volumes.shared import current_copies
+from swarmpy.plan.volumes.shared import current_copies, followed_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.snapshot import ClusterState
 
@@ -66,11 +66,13 @@ def mixed_versions(facts: Facts) -> Iterator[Problem]:
 
 
 def replicas_on_one_node(facts: Facts) -> Iterator[Problem]:
-    """Yield the services whose replicas would all fail together."""
+    """Yield the services whose replicas would all fail together, unless a shared volume requires that."""
     for service in facts.state.services if len(facts.state.nodes) > 1 else ():
         tasks = (facts.state.task_map_of(service.id) or {}).values()
         running = [task for task in tasks if task.desired == task.status.state == TaskState.RUNNING]
         if service.view.is_job or len({task.node_id for task in running}) != 1:
+            continue
+        if followed_volumes(facts.state, service, running[0]):
             continue
         if (count := len({task.slot_key for task in running if not task.is_canary})) > 1:
             detail = f"its {count} running replicas are on {node_name(facts.state, running[0].node_id)}"
@@ -162,11 +164,12 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield the local volumes that have no recent snapshot, grouped by the reason."""
     state, reasons = facts.state, dict[str, list[str]]()
     if (settings := settings_of(state)) is None:
-        used = (
-            item for item in state.volumes if item.users and is_local(item) and item.node_id in state.nodes
-        )
-        excluded = excluded_by_mounts(state)
-        reasons[UNCONFIGURED] = [item.name for item in used if item.name not in excluded]
+        used = {
+            item.name
+            for item in state.volumes
+            if item.users and is_local(item) and item.node_id in state.nodes
+        }
+        reasons[UNCONFIGURED] = sorted(used - excluded_names(state, used))
     for (name, _), protection in protections(facts.wall, state).items():
         is_old = facts.wall - protection.entry.taken_at > MAX_MANUAL_AGE
         if protection.health == "ok" and settings and not settings.schedule and is_old:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded
 from swarmpy.model.lifecycle import TaskState, holds_resources
@@ -13,14 +11,12 @@ from swarmpy.model.objects import SnapshotSettings, Volume, VolumeSnapshot
 from swarmpy.model.snapshots import is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.snapshots.exclusion import excluded_names, is_anonymous
 from swarmpy.plan.snapshots.status import Key, volume_entries
-from swarmpy.plan.volumes.kept import kept_volumes
-from swarmpy.plan.volumes.mounts import NamedVolume, is_local, requested_volume, task_volumes
+from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.state.snapshot import ClusterState
 
-_ANONYMOUS = re.compile(r"[0-9a-f]{64}")
-"""The name of a volume that the Engine made up. No later container finds it."""
 NOT_IN_ENGINE = (
     "it is bound to a device or a host directory, which snapshots cannot restore: back that up by other "
     "means, and leave the volume out with 'swarmpy snapshot configure --exclude'"
@@ -58,19 +54,6 @@ def needing_command(state: ClusterState, node_id: str) -> set[str]:
     }
 
 
-def excluded_by_mounts(state: ClusterState) -> set[str]:
-    """Return the volumes whose mount has the label, because the Engine keeps only those of a volume's
-    creation, and those that only an image declares.
-    """
-    from_images = {volume.name for volume in kept_volumes(state)}
-    specs = (service.view.task_template.container for service in state.services)
-    mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
-    for task in state.tasks:  # for the names that are templates
-        if task.desired <= TaskState.RUNNING:
-            mounts += task_volumes(state, task, task.node_id).values()
-    return {mount.name for mount in mounts if is_excluded(mount.labels)} | from_images
-
-
 def select(
     state: ClusterState, settings: SnapshotSettings, listings: Mapping[str, Sequence[LocalVolume] | str]
 ) -> Selection:
@@ -96,10 +79,9 @@ def select(
                 selection.errors[key] = NOT_IN_ENGINE
     for record in filter(is_restoring, state.restoring_volumes()):
         selection.errors[record.name, record.node_id] = "it is being restored"
-    names = excluded_by_mounts(state)
-    for key in (*selection.volumes, *selection.errors):
-        if key[0] in names or any(fnmatchcase(key[0], pattern) for pattern in settings.exclude):
-            selection.excluded.add(key)
+    found = (*selection.volumes, *selection.errors)
+    names = excluded_names(state, {name for name, _ in found}, settings.exclude)
+    selection.excluded.update(key for key in found if key[0] in names)
     selection.errors = {key: one for key, one in selection.errors.items() if key not in selection.excluded}
     left_out = selection.excluded | selection.errors.keys()
     selection.volumes = {key: one for key, one in selection.volumes.items() if key not in left_out}
@@ -108,9 +90,7 @@ def select(
 
 
 def _holds_data(volume: LocalVolume, record: Volume | None) -> bool:
-    if _ANONYMOUS.fullmatch(volume.name) or not is_local(
-        NamedVolume(volume.name, volume.driver, volume.options)
-    ):
+    if is_anonymous(volume.name) or not is_local(NamedVolume(volume.name, volume.driver, volume.options)):
         return False
     return record is None or not record.moved_to
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
+from swarmpy.plan.snapshots.exclusion import excluded_names
 from swarmpy.plan.snapshots.schedule import history, overdue_at, settings_of
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name
@@ -83,7 +84,7 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         return {}
     entries, last, stored = volume_entries(state), latest(state), latest_stored(state)
     since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
-    recorded = dict(entries)
+    recorded, unseen = dict(entries), set[Key]()
     for record in state.volumes:
         key = record.name, record.node_id
         is_new = key not in entries or (
@@ -92,6 +93,7 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
         if is_new and record.users and is_local(record) and record.node_id in state.nodes:
             entries[key] = VolumeSnapshot(name=key[0], node_id=key[1], node_name=node_name(state, key[1]))
             since[key] = max(record.created_at, stored.started_at if stored else 0)
+            unseen.add(key)
         earlier = last_good(state, recorded, record) if record.users and key in entries else None
         if earlier is not None and earlier.node_id != record.node_id:
             since[key] = earlier.taken_at
@@ -102,6 +104,10 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
                 size=earlier.size,
                 directory=earlier.directory,
             )
+    excluded = excluded_names(state, {name for name, _ in unseen}, settings.exclude)
+    entries |= {
+        key: replace(entries[key], retired=True, method=EXCLUDED) for key in unseen if key[0] in excluded
+    }
     failure = "; ".join(last.errors) if last is not None and not last.restic_id else ""
     deadlines = {time: overdue_at(settings, time) for time in set(since.values())}
 

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
+from swarmpy.model.labels.snapshots import VOLUME_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Release, Snapshot, SnapshotSettings, User, VolumeSnapshot
 from swarmpy.pki import ca
@@ -11,10 +12,12 @@ from swarmpy.plan.problems.model import DAY
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS, unsaved_volumes
 from swarmpy.plan.problems.services import StatusCache
+from swarmpy.plan.snapshots.status import protections
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
-from tests.plan.volumes.harness import VolumeHarness, mount, stateful
+from tests.plan.volumes import test_kept
+from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, web
 from tests.plan.volumes.test_restores import REPOSITORY
 
 
@@ -188,6 +191,27 @@ def test_a_volume_needs_a_recent_snapshot():
     assert reasons() == []
     cluster.now += 8 * DAY
     assert reasons() == [("data", "the last is over 7 days old")]
+
+
+@pytest.mark.parametrize("reason", ["image", "label", "pattern", "anonymous"])
+def test_no_snapshot_is_advised_for_a_volume_that_it_would_leave_out(reason):
+    cluster = SharingHarness()
+    labelled = mount() | {"VolumeOptions": {"Labels": {VOLUME_LABEL: "false"}}}
+    mounts = {"image": [], "label": [labelled], "pattern": [mount("cache-1")], "anonymous": [mount("c" * 64)]}
+    cluster.deploy(stateful(mounts=mounts[reason]) if mounts[reason] else test_kept.cache())
+    if reason == "image":
+        test_kept.report(cluster)
+    settings = SnapshotSettings(repository=REPOSITORY, exclude=("cache-*",))
+    cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
+    assert [item.health for item in protections(cluster.now, cluster.state).values()] == ["excluded"]
+    assert "volume-snapshot" not in risks(cluster)
+
+
+def test_no_rebalance_is_advised_for_replicas_that_share_a_volume():
+    cluster = SharingHarness()
+    cluster.deploy(web(3))
+    assert len(set(cluster.where("web"))) == 1
+    assert "placement" not in risks(cluster)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4])
