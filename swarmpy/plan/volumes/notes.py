@@ -17,6 +17,7 @@ from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_
 from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volumes.relocation import must_leave
 from swarmpy.plan.volumes.restores import name_for
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -92,6 +93,7 @@ def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Vo
 def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -> list[str]:
     """Name the volumes on a node which `tasks` must leave, and what becomes of them and of those tasks."""
     warnings: dict[str, None] = {}
+    moving: dict[str, set[str]] = {}
     for task in sorted(tasks, key=user_of):
         user, service = user_of(task), state.services.get(task.service_id)
         for name, requested in task_volumes(state, task, node.id).items():
@@ -99,10 +101,7 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
             if not is_tied or not is_local(state.volume_on(name, node.id) or requested):
                 continue
             if (obstacle := obstacle_to_moving(state, name, node)) == "":
-                warnings[
-                    f"volume {name} moves to another node, and {user.name} stops for the end of the copy: "
-                    f"keep node {node.hostname} up until then (see 'swarmpy volume ls', or use --wait)"
-                ] = None
+                moving.setdefault(name, set()).add(user.name)
                 continue
             outcome = (
                 f"waits until it can run there again, or until 'swarmpy volume move {name} --to NODE'"
@@ -111,7 +110,14 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
             )
             warning = f"volume {name} stays on node {node.hostname}: {user.name} {outcome}"
             warnings[f"{warning}; {obstacle}" if obstacle else warning] = None
-    return list(warnings)
+    return [*(_move_warning(name, users, node) for name, users in moving.items()), *warnings]
+
+
+def _move_warning(name: str, users: set[str], node: Node) -> str:
+    return (
+        f"volume {name} moves to another node, and {listed(users)} {'stops' if len(users) == 1 else 'stop'} "
+        f"for the end of the copy: keep node {node.hostname} up until then (see 'swarmpy volume ls')"
+    )
 
 
 def obstacle_to_moving(state: ClusterState, name: str, node: Node) -> str | None:

@@ -17,6 +17,7 @@ from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.state.changes import Put
 from tests.plan.harness import make_node
 from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
+from tests.plan.volumes.test_auto import drain
 
 
 @pytest.fixture
@@ -198,6 +199,13 @@ def test_constraints_without_a_common_node_mean_separate_volumes(cluster):
     cluster.deploy(worker(template=on("w1")))
     assert announced(cluster.deploy(web(2, template=on("w2")))) == []
     assert cluster.where("web") == ["w2"] * 2
+
+
+def test_drain_warns_once_of_the_volume_and_names_no_flag(cluster):
+    cluster.deploy(web(3))
+    [warning] = drain(cluster, cluster.where("web")[0])
+    assert warning.startswith("volume media moves to another node, and web.1, web.2, web.3 stop for")
+    assert "--wait" not in warning, "the command may have it already"
 
 
 def test_drain_moves_all_tasks_together(cluster):
