@@ -25,6 +25,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.mounts import tasks_using
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import EngineError, VolumeError, Volumes
 from swarmpy.state.snapshot import ClusterState
 
@@ -48,6 +49,14 @@ class _Guard:
 
     def has_record(self, name: str) -> bool:
         return self.cluster is not None and self.cluster[0].volume_on(name, self.cluster[1].id) is not None
+
+    def other_nodes(self, name: str) -> list[str]:
+        """Return the names of the other nodes that the cluster knows to have the volume."""
+        if self.cluster is None:
+            return []
+        state, own = self.cluster
+        nodes = (state.nodes.get(item.node_id) for item in state.volumes_named(name))
+        return [node.hostname for node in nodes if node is not None and node.id != own.id]
 
     async def is_known(self, volume: LocalVolume) -> bool:
         if self.cluster is not None and tasks_using(self.cluster[0], volume.name, self.cluster[1].id):
@@ -92,13 +101,20 @@ class VolumeProxy:
             if obstacle := await guard.obstacle(volume, force=force):
                 raise HttpError(409, obstacle)
             return await shielded(self._delete(request, guard, name))
-        return await self._forward(request)
+        response = await self._forward(request)
+        if response.status == web.HTTPNotFound.status_code and (nodes := guard.other_nodes(name)):
+            raise HttpError(  # clients match on the Engine's status and words
+                404,
+                f"get {name}: no such volume on this node; it is on {'node' if len(nodes) == 1 else 'nodes'} "
+                f"{listed(nodes)}: remove it with 'swarmpy volume rm {name}'",
+            )
+        return response
 
     async def prune(self, request: web.Request) -> web.Response:
         """POST /volumes/prune. The Engine cannot leave volumes out by name, so they go one by one."""
         guard = await self._guard()
-        listed = await _find(guard.volumes) if guard is not None else []
-        volumes = [item for item in listed if item.driver == "local" and not item.options]
+        found = await _find(guard.volumes) if guard is not None else []
+        volumes = [item for item in found if item.driver == "local" and not item.options]
         if guard is None or not any([await guard.is_known(volume) for volume in volumes]):
             return await self._forward(request)
         deleted, reclaimed = [], 0

@@ -51,6 +51,19 @@ async def test_removal(rig, storage, on_manager, path, reason):
     assert not reason or reason in body["message"]
 
 
+async def test_removal_says_which_other_node_has_the_volume(rig, storage):
+    state = await rig.control.read_state()
+    other = replace(state.nodes[rig.local.view().node_id], id="other")
+    other = replace(other, description=replace(other.description, hostname="w9"))
+    rig.control.evolve([Put(other), Put(new_volume(state, "remote", other.id))])
+    status, body = await rig.call("DELETE", "/v1.41/volumes/remote")
+    assert status == 404
+    assert body["message"].startswith("get remote: no such volume"), "clients match the Engine's text"
+    assert "it is on node w9: remove it with 'swarmpy volume rm remote'" in body["message"]
+    _, body = await rig.call("DELETE", "/v1.41/volumes/unknown")
+    assert "swarmpy" not in str(body)
+
+
 @pytest.mark.parametrize(
     ("filters", "deleted"),
     [
