@@ -23,6 +23,11 @@ def interpolate(text: str, where: str, context: Context, path: str = "") -> str:
     return result
 
 
+def unset_warning(name: str) -> str:
+    """Return the warning, without its location, about a variable that has neither a value nor a default."""
+    return f"variable {name} is not set; using an empty string"
+
+
 class _Expansion:
     """A recursive descent parser over one value."""
 
@@ -77,7 +82,7 @@ class _Expansion:
         value = self.context.lookup(name, self.where, has_default=has_default) if used else None
         if operator == "}":
             if value is None and used:
-                self.context.warn(self.where, f"variable {name} is not set; using an empty string")
+                self.context.warn(self.where, unset_warning(name))
             if used:
                 self._note(name, value)
             return (value or "") if used else ""

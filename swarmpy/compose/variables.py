@@ -7,7 +7,7 @@ that have no default. No value is ever stored or shown.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -90,14 +90,14 @@ def _loses(use: VariableUse, key: str, old: Json, new: Json) -> bool:
         return bool(before.get(use.name)) and not after.get(use.name)
     if key in _FIELDS:
         return _lacks_part(_text(new, _FIELDS[key]), _text(old, _FIELDS[key]))
-    return any(_lacks_part(after[name], before.get(name, "")) for name in _holders(use.text, key, after))
+    return any(_lacks_part(after[name], before.get(name, "")) for name in _holders(use, key, after))
 
 
-def _holders(text: str, key: str, environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield the container's variables that may have been written as `text`, which has been interpolated."""
-    for name, value in environment.items() if key in ("environment", "") else ():
-        if text in (value, f"{name}={value}"):
-            yield name
+def _holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list[str]:
+    """Return the container's variables that may have been written as the use's interpolated text."""
+    entries = environment.items() if key in ("environment", "") else ()
+    names = [name for name, value in entries if use.text in (value, f"{name}={value}")]
+    return [name for name in names if use.path.endswith(f".environment.{name}")] or names
 
 
 def _environment(spec: Json) -> dict[str, str]:

@@ -58,6 +58,18 @@ async def test_unset_variable_is_refused_until_it_is_confirmed(rig, deploy):
     assert (await deploy())[0] == 1, "the rollback has brought the value back"
 
 
+@pytest.mark.parametrize("flags", [(), ("--plan",)])
+async def test_refused_variable_is_not_said_to_be_empty(deploy, flags):
+    file = FILE.replace(":-changeme", "") % "$OTHER"
+    await deploy(text=file, password="hunter2")
+    _, text = await deploy("--all-warnings", *flags, text=file)
+    assert "--allow-unset PW" in text
+    assert "PW is not set; using an empty string" not in text
+    assert "OTHER is not set; using an empty string" in text
+    _, text = await deploy("--allow-unset", "PW", *flags, text=file)
+    assert "PW is not set; using an empty string" in text
+
+
 async def test_env_add_takes_no_value_away(rig, deploy):
     await deploy(password="hunter2")
     command = ("-m", "swarmpy", "-H", f"unix://{rig.socket}", "service", "update", "--env-add", "PASSWORD")

@@ -28,7 +28,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.scope import Scope, is_external
-from swarmpy.compose.variables import lost_variables, names_in_effect
+from swarmpy.compose.variables import LostVariable, lost_variables, names_in_effect
 from swarmpy.model.labels import ROUTES_LABEL
 
 IMAGE_LABEL = "com.docker.stack.image"
@@ -77,9 +77,10 @@ def deploy(parsed: ParsedArgs) -> int:
     record = _read_record(client, name, stack)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record.get("warnings", ())) as log:
-        for warning in stack.warnings:
+        lost = _unconfirmed_losses(client, project, stack, record, parsed)
+        for warning in variables.other_warnings(stack.warnings, lost):
             log.add(warning)
-        _check_variables(client, project, stack, record, parsed)
+        variables.check(lost, plan=parsed.get_bool("plan"))
         steps, release, known = _submit(client, project, stack, parsed, log)
         if parsed.get_bool("plan"):
             report.print_plan(steps)
@@ -112,15 +113,15 @@ def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, A
     return record
 
 
-def _check_variables(
+def _unconfirmed_losses(
     client: Client, project: compose.Project, stack: compose.Stack, record: dict[str, Any], parsed: ParsedArgs
-) -> None:
+) -> list[LostVariable]:
     if all(use.is_set for use in project.variables):
-        return
+        return []
     name, recorded = parsed.args[0], record.get("variables")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
     lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
-    variables.check(lost, parsed.get_list("allow-unset"), plan=parsed.get_bool("plan"))
+    return [item for item in lost if item.name not in parsed.get_list("allow-unset")]
 
 
 def _submit(

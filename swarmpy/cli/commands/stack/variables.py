@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Iterable
 
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.compose.interpolation import unset_warning
 from swarmpy.compose.variables import LostVariable
 
 
-def check(lost: list[LostVariable], allowed: Collection[str], *, plan: bool) -> None:
-    """Raise CommandError unless the loss of each variable is `allowed`. A `plan` only warns."""
-    lost = [item for item in lost if item.name not in allowed]
+def other_warnings(warnings: Iterable[str], lost: list[LostVariable]) -> list[str]:
+    """Leave out the warnings that say a `lost` variable is empty, which the refusal contradicts."""
+    endings = tuple(unset_warning(item.name) for item in lost)
+    return [warning for warning in warnings if not warning.endswith(endings)]
+
+
+def check(lost: list[LostVariable], *, plan: bool) -> None:
+    """Raise CommandError if any variable is `lost`. A `plan` only warns."""
     if not lost:
         return
     lines = [
