@@ -2,18 +2,19 @@
 #   make setup          system packages, .venv, locked dependencies, swarmpy itself
 #   make lint           formatting, lint, types, import layers
 #   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
-#   make test           what CI runs: adds the kernel, the simulator and a real cluster
+#   make test           what CI runs: adds the docs, the kernel, the simulator and a real cluster
 #   make test-full      adds the long cases
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines, and routes on newer HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make release-check  every suite that has not yet passed on this tree
+#   make docs           the manual as a site in build/site; fails on a broken link or anchor
 #   make demo           a real cluster on this machine (needs root)
 #   make clean          removes what these made in this folder
 
 SHELL := /bin/bash
 BIN := .venv/bin
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test-quick test test-full test-engines test-vagrant release-check demo clean
+.PHONY: help setup lint test-quick test test-full test-engines test-vagrant release-check docs demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
@@ -22,10 +23,11 @@ WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
 PYTEST = PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest --randomly-seed=$(SEED) $(TESTFLAGS)
 PARALLEL = --numprocesses=$(WORKERS)
 
-# $(call suite,MARKERS): lint, then the selected tests. Those with real Engines run last and alone, because their
-# nodes count as down when they get no CPU. A step that fails does not keep the others from running.
+# $(call suite,MARKERS): lint, the docs, then the selected tests. Those with real Engines run last and alone, because
+# their nodes count as down when they get no CPU. A step that fails does not keep the others from running.
 suite = status=0; \
 	$(MAKE) --no-print-directory lint || status=1; \
+	$(MAKE) --no-print-directory docs || status=1; \
 	$(PYTEST) $(PARALLEL) -m "not lab$(1)" || status=1; \
 	$(PYTEST) -m "lab$(1)" || status=1; \
 	exit $$status
@@ -62,9 +64,13 @@ test-vagrant: setup
 release-check: setup
 	@$(BIN)/python -m tests.release_check $(STEPS)
 
+docs: EXTRAS = docs
+docs: setup
+	@$(BIN)/python tools/docs_site.py
+
 demo: setup
 	@$(BIN)/python -m swarmpy.lab.demo
 
 clean:
-	@rm -rf .venv build dist *.egg-info .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
+	@rm -rf .venv build dist .cache *.egg-info .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +

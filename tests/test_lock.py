@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import tomllib
 from pathlib import Path
@@ -13,7 +14,7 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parent.parent
 
 
-LOCKS = {"requirements.lock": "dev", "requirements-bench.lock": "bench"}
+LOCKS = {"requirements.lock": "dev", "requirements-bench.lock": "bench", "requirements-docs.lock": "docs"}
 """The extra that each lock file covers."""
 
 
@@ -37,8 +38,9 @@ def test_every_dependency_is_locked_at_a_version_it_allows(name: str) -> None:
         assert need.specifier.contains(pin), f"{name} has {need.name} {pin}, not {need}"
 
 
-def test_locks_agree_on_shared_packages() -> None:
-    first, second = map(locked, LOCKS)
+@pytest.mark.parametrize("pair", list(itertools.combinations(LOCKS, 2)), ids="+".join)
+def test_locks_agree_on_shared_packages(pair: tuple[str, str]) -> None:
+    first, second = map(locked, pair)
     assert {name: first[name] for name in first.keys() & second} == {
         name: second[name] for name in first.keys() & second
     }

@@ -5,7 +5,7 @@
 # `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
 # compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
 # PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH, Debian 13's Engine and the base images of tests/applications,
-# and with `vagrant` libvirt and QEMU.
+# and with `vagrant` libvirt and QEMU. With `docs` it installs only .venv, and in it what builds the documentation site.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
@@ -316,6 +316,12 @@ fetch_stock_kernel() {
 
 if [ "${1:-}" = qemu ]; then
     install_or_fail missing_for_qemu "virtual machines"
+    exit 0
+fi
+if [ "${1:-}" = docs ]; then
+    install_python
+    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
+        --require-hashes -r requirements-docs.lock
     exit 0
 fi
 case "${1:-}" in

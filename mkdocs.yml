@@ -1,0 +1,110 @@
+# The documentation site. `make docs` builds it with Zensical, through tools/docs_site.py.
+site_name: swarmpy
+docs_dir: build/site-source
+site_dir: build/site
+
+theme:
+  font: false  # web fonts would come from another host
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.tabs
+    - search.highlight
+
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - pymdownx.tasklist
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # the same anchors as on GitHub
+
+validation:
+  links:
+    not_found: warn
+    anchors: warn
+
+nav:
+  - Overview: README.md
+  - docs/tutorial.md
+  - How-to:
+      - docs/how-to/autolock.md
+      - docs/how-to/autoscale.md
+      - docs/how-to/backup.md
+      - docs/how-to/bind-mounts.md
+      - docs/how-to/canary.md
+      - docs/how-to/certificates.md
+      - docs/how-to/check-cluster.md
+      - docs/how-to/cloned-nodes.md
+      - docs/how-to/dashboard.md
+      - docs/how-to/debug-tasks.md
+      - docs/how-to/deploy-from-source.md
+      - docs/how-to/devices.md
+      - docs/how-to/disk-space.md
+      - docs/how-to/drain.md
+      - docs/how-to/install.md
+      - docs/how-to/migrate-from-swarm.md
+      - docs/how-to/monitoring.md
+      - docs/how-to/notifications.md
+      - docs/how-to/rebalance.md
+      - docs/how-to/recover-quorum.md
+      - docs/how-to/remote-access.md
+      - docs/how-to/restore-snapshots.md
+      - docs/how-to/roll-back.md
+      - docs/how-to/rotate-ca.md
+      - docs/how-to/rotate-database-password.md
+      - docs/how-to/routes.md
+      - docs/how-to/scheduled-jobs.md
+      - docs/how-to/snapshots.md
+      - docs/how-to/stacks.md
+      - docs/how-to/start-order.md
+      - docs/how-to/stateful-services.md
+      - docs/how-to/troubleshoot-networks.md
+      - docs/how-to/troubleshoot-services.md
+      - docs/how-to/upgrade.md
+      - docs/how-to/users.md
+      - docs/how-to/vagrant.md
+      - docs/how-to/wireguard.md
+  - Reference:
+      - docs/reference/api.md
+      - docs/reference/audit-log.md
+      - docs/reference/canary-traffic.md
+      - docs/reference/cli.md
+      - docs/reference/compatibility.md
+      - docs/reference/compose.md
+      - docs/reference/daemon.md
+      - docs/reference/limitations.md
+      - docs/reference/metrics.md
+      - docs/reference/network-security.md
+      - docs/reference/networks.md
+      - docs/reference/performance.md
+      - docs/reference/permissions.md
+      - docs/reference/problems.md
+      - docs/reference/reliability.md
+      - docs/reference/routes.md
+      - docs/reference/simulator.md
+      - docs/reference/testing.md
+      - docs/reference/update-traffic.md
+      - docs/reference/wireguard.md
+  - Design:
+      - docs/design/adding-a-kind.md
+      - docs/design/architecture.md
+      - docs/design/backup.md
+      - docs/design/dashboard.md
+      - docs/design/disks.md
+      - docs/design/glossary.md
+      - docs/design/images.md
+      - docs/design/networking.md
+      - docs/design/orchestration.md
+      - docs/design/problems.md
+      - docs/design/raft.md
+      - docs/design/routes.md
+      - docs/design/security.md
+      - docs/design/snapshots.md
+      - docs/design/testing.md
+      - docs/design/wireguard.md
+  - CONTRIBUTING.md
+  - CHANGELOG.md
