@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 
-from swarmpy.manager.store import Store
-from swarmpy.manager.usage import OpenStream, UsageCollector
-from swarmpy.model.commands import AnyCommand, AutoscaleService, Result
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.manager.usage import UsageCollector
+from swarmpy.model.commands import AutoscaleService
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.autoscale import Policy
 from swarmpy.model.objects import Service
@@ -24,48 +23,32 @@ logger = logging.getLogger(__name__)
 class Autoscaler:
     """Runs during one term. Its history is in memory only, so a new leader first observes a whole window."""
 
-    def __init__(
-        self,
-        store: Store,
-        open_stream: OpenStream,
-        submit: Callable[[AnyCommand], Awaitable[Result]],
-        now: Callable[[], int],
-    ) -> None:
-        self._store, self._submit, self._now = store, submit, now
-        self._collector = UsageCollector(open_stream)
+    def __init__(self, leader: LeaderContext) -> None:
+        self._leader = leader
+        self._collector = UsageCollector(leader.open_stream)
         self._histories: dict[str, planner.History] = {}
 
     async def run(self) -> None:
         """Evaluate the autoscaled services periodically, and do nothing while there are none."""
         while True:
-            if services := _autoscaled(self._store.state):
+            if services := _autoscaled(self._leader.state):
                 await self._evaluate(services)
                 await asyncio.sleep(min(planner.sample_interval(policy) for _, policy in services) / SECOND)
             else:
                 self._histories = {}
-                await self._wait_for_policy()
-
-    async def _wait_for_policy(self) -> None:
-        found = asyncio.Event()
-
-        def on_change(old: ClusterState, new: ClusterState) -> None:
-            changed = map(new.services.get, changed_ids(old.services, new.services))
-            if any(service is not None and policy_of(service.view) for service in changed):
-                found.set()
-
-        unwatch = self._store.watch(on_change)
-        try:
-            await found.wait()
-        finally:
-            unwatch()
+                with self._leader.watch(_sets_policy) as watch:
+                    await watch.wait()
 
     async def _evaluate(self, services: list[tuple[Service, Policy]]) -> None:
-        state = self._store.state
+        state = self._leader.state
         tasks = [task for service, _ in services for task in planner.running_tasks(state, service)]
         usage = await self._collector.collect(state, tasks)
-        state, now = self._store.state, self._now()  # sampling took time
+        state = self._leader.state
+        now = self._leader.now()  # sampling took time
         sampled = {service.id for service, _ in services}
-        previous, self._histories, writes = self._histories, {}, []
+        previous = self._histories
+        self._histories = {}
+        writes = []
         for service, policy in _autoscaled(state):
             if service.id in sampled:
                 history = previous.get(service.id, planner.History())
@@ -77,7 +60,7 @@ class Autoscaler:
 
     async def _apply(self, service: Service, command: AutoscaleService) -> None:
         try:
-            await self._submit(command)
+            await self._leader.submit(command)
         except ClusterError as error:  # the next evaluation decides again
             logger.info("autoscaling decision not applied: service=%s error=%s", service.name, error.message)
             return
@@ -91,3 +74,8 @@ class Autoscaler:
 
 def _autoscaled(state: ClusterState) -> list[tuple[Service, Policy]]:
     return [(service, policy) for service in state.services if (policy := policy_of(service.view))]
+
+
+def _sets_policy(old: ClusterState, new: ClusterState) -> bool:
+    changed = map(new.services.get, changed_ids(old.services, new.services))
+    return any(service is not None and policy_of(service.view) for service in changed)

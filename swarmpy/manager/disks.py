@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 
-from swarmpy.manager.store import Store
-from swarmpy.model.commands import AnyCommand, ExpireImages, Result
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.commands import ExpireImages
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
@@ -23,23 +22,18 @@ from swarmpy.streams.fan_out import ask_each
 
 logger = logging.getLogger(__name__)
 
-MIN_INTERVAL, MAX_INTERVAL = 1.0, 60.0
-"""Seconds between checks while the cluster state changes, and while it does not."""
+MIN_INTERVAL = 1.0
+"""Seconds between checks while the cluster state changes."""
+MAX_INTERVAL = 60.0
+"""Seconds between checks while it does not."""
 
 
 class DiskKeeper:
     """Runs during one term."""
 
-    def __init__(
-        self,
-        store: Store,
-        open_stream: disks.OpenStream,
-        submit: Callable[[AnyCommand], Awaitable[Result]],
-        blobs: BlobStore,
-        now: Callable[[], int],
-    ) -> None:
-        self._store, self._blobs, self._open_stream = store, blobs, open_stream
-        self._submit, self._now = submit, now
+    def __init__(self, leader: LeaderContext, blobs: BlobStore) -> None:
+        self._leader = leader
+        self._blobs = blobs
         self._running: set[str] = set()
         self._last: dict[str, tuple[object, float]] = {}
         """By node ID, what its last cleanup was based on, and when it is repeated nevertheless."""
@@ -48,23 +42,25 @@ class DiskKeeper:
         """Check the cluster state until cancelled."""
         async with asyncio.TaskGroup() as cleanups:
             while True:
-                state, is_busy = self._store.state, bool(self._running)
+                state = self._leader.state
+                is_busy = bool(self._running)
                 try:
                     self._start_cleanups(state, cleanups)
-                    if needs.expire_pushed(self._now(), state):
-                        await self._submit(ExpireImages())
+                    if needs.expire_pushed(self._leader.now(), state):
+                        await self._leader.submit(ExpireImages())
                 except ClusterError as error:
                     logger.warning("disk cleanup failed: error=%r", error.message)
                 await asyncio.sleep(MIN_INTERVAL)
                 timeout = MIN_INTERVAL if is_busy else MAX_INTERVAL  # a cleanup may be out of date by its end
-                await self._store.wait_changed(state.version, timeout=timeout)
+                await self._leader.wait_changed(state.version, timeout=timeout)
 
     def _start_cleanups(self, state: ClusterState, cleanups: asyncio.TaskGroup) -> None:
         filling = [node for node in state.nodes.rows.values() if node.description.disk]
         self._last = {node.id: self._last[node.id] for node in filling if node.id in self._last}
         if not filling or not (threshold := settings.threshold(state)):
             return
-        needed, now = needs.on_nodes(state, self._blobs.digests()), asyncio.get_running_loop().time()
+        needed = needs.on_nodes(state, self._blobs.digests())
+        now = asyncio.get_running_loop().time()
         for node in filling:
             basis = (needed, threshold, node.version)
             last, repeat_at = self._last.get(node.id, (None, now))
@@ -75,10 +71,11 @@ class DiskKeeper:
                 cleanups.create_task(self._clean(node, threshold, needed), name="disk-cleanup")
 
     async def _clean(self, node: Node, threshold: int, needed: set[str]) -> None:
-        params, report = PruneParams(below=pressure.low_mark(threshold)), disks.PruneReport()
+        params = PruneParams(below=pressure.low_mark(threshold))
+        report = disks.PruneReport()
 
         async def ask(node: Node) -> str:
-            await disks.prune(self._open_stream, node, params, needed, report)
+            await disks.prune(self._leader.open_stream, node, params, needed, report)
             return next((f"{item.name}: {item.error}" for item in report.removals if item.error), "")
 
         errors = await ask_each([node], ask)
@@ -86,5 +83,6 @@ class DiskKeeper:
         for error in errors.values():
             logger.warning("disk cleanup failed: node=%s error=%r", node.hostname, error)
         if report.removals and report.summary:
-            count, freed = len(report.removals), report.summary.freed_bytes
+            count = len(report.removals)
+            freed = report.summary.freed_bytes
             logger.info("disk cleaned up: node=%s removed=%d bytes=%d", node.hostname, count, freed)

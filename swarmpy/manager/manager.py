@@ -7,7 +7,6 @@ import contextvars
 import copy
 import logging
 from collections.abc import Callable
-from functools import partial
 
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
@@ -20,13 +19,14 @@ from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.images import ImageReplica
 from swarmpy.manager.leader_client import LeaderClient
+from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.notifications.parts import ManagerParts, NotifierPorts
 from swarmpy.manager.notifications.watch import Notifications
-from swarmpy.manager.releases import IDLE_TIMEOUT, ReleaseDriver
+from swarmpy.manager.releases import ReleaseDriver
 from swarmpy.manager.routes.watch import issue_certificates
 from swarmpy.manager.snapshots.watch import take_snapshots
 from swarmpy.manager.store import Store
@@ -103,9 +103,11 @@ class Manager:
         notifications: NotifierPorts | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
-        self._node_id, self._on_stalled = node_id_of(member_id), on_stalled
-        self._log, self._store, self._transport = log, store, transport
-        self._clock, self._acme, self._blobs = clock, acme, blobs
+        self._node_id = node_id_of(member_id)
+        self._on_stalled = on_stalled
+        self._log = log
+        self._store = store
+        self._transport = transport
         self._handlers: dict[str, CallHandler] = {}
         self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
         self._writer = Writer(log, store, clock)
@@ -128,10 +130,8 @@ class Manager:
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         parts = ManagerParts(self._node_id, log, store, self._writer, self.control, transport, clock)
         self._notifications = Notifications(parts, notifications) if notifications else None
-        self._restic = restic
-        self._take_snapshots = partial(
-            take_snapshots, store, self._streams.open, submit, restic, blobs, clock, entropy
-        )
+        self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
+        self._loops = self._leader_loops(blobs, acme, restic)
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -312,48 +312,35 @@ class Manager:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._writer.lead(first=first), name="writer")
                 await self._writer.ready.wait()
-                group.create_task(self._dispatcher.run(), name="dispatcher")
-                group.create_task(self._roles.run(), name="roles")
-                autoscaler = Autoscaler(
-                    self._store, self._streams.open, self._writer.submit, self._writer.now
-                )
-                group.create_task(autoscaler.run(), name="autoscaler")
-                volumes = self._store, self._streams.open, self._writer.submit
-                group.create_task(VolumeMover(*volumes).run(), name="volume-mover")
-                group.create_task(VolumeSurveyor(*volumes).run(), name="volume-surveyor")
-                restorer = VolumeRestorer(*volumes, self._writer.now, self._restic)
-                group.create_task(restorer.run(), name="volume-restorer")
-                group.create_task(self._take_snapshots(), name="snapshots")
-                releases = ReleaseDriver(self._store, self._writer.submit, self._writer.now)
-                group.create_task(releases.run(), name="releases")
-                group.create_task(self._drive_canaries(), name="canaries")
-                group.create_task(self._judge_updates(), name="update-judge")
-                group.create_task(self._reachability.run(), name="reachability")
-                if self._blobs is not None:
-                    keeper = DiskKeeper(*volumes, self._blobs, self._writer.now)
-                    group.create_task(keeper.run(), name="disks")
-                if self._acme is not None:
-                    issuer = issue_certificates(self._store, self._writer.submit, self._clock, self._acme)
-                    group.create_task(issuer, name="certificates")
+                for loop in self._loops:
+                    group.create_task(loop.run(self._context), name=loop.name)
         except* RaftError as errors:
             logger.info("leader services stopped: reason=%s", errors.exceptions[0])
         except* Exception:
             logger.exception("leader service failed, restarting leader services")
 
-    async def _drive_canaries(self) -> None:
-        while True:
-            while not with_canaries(state := self._store.state):
-                await self._store.wait_changed(state.version, timeout=IDLE_TIMEOUT)
-            from swarmpy.manager.canary import drive
-
-            await drive(self._store, self._streams.open, self._writer.submit, self._writer.now)
-
-    async def _judge_updates(self) -> None:
-        while not (state := self._store.state).indexes["service", "judged"].get(""):
-            await self._store.wait_changed(state.version, timeout=IDLE_TIMEOUT)
-        from swarmpy.manager.update_judge import judge_updates
-
-        await judge_updates(self._store, self._streams.open, self._writer.submit, self._writer.now)
+    def _leader_loops(
+        self, blobs: BlobStore | None, acme: Acme | None, restic: Callable[[], Restic | None]
+    ) -> list[LeaderLoop]:
+        """Return the loops in the order in which they start."""
+        loops = [
+            LeaderLoop("dispatcher", lambda _: self._dispatcher.run()),
+            LeaderLoop("roles", self._roles.run),
+            LeaderLoop("autoscaler", lambda leader: Autoscaler(leader).run()),
+            LeaderLoop("volume-mover", lambda leader: VolumeMover(leader).run()),
+            LeaderLoop("volume-surveyor", lambda leader: VolumeSurveyor(leader).run()),
+            LeaderLoop("volume-restorer", lambda leader: VolumeRestorer(leader, restic).run()),
+            LeaderLoop("snapshots", lambda leader: take_snapshots(leader, restic, blobs)),
+            LeaderLoop("releases", lambda leader: ReleaseDriver(leader).run()),
+            LeaderLoop("canaries", _drive_canaries),
+            LeaderLoop("update-judge", _judge_updates),
+            LeaderLoop("reachability", lambda _: self._reachability.run()),
+        ]
+        if blobs is not None:
+            loops.append(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
+        if acme is not None:
+            loops.append(LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)))
+        return loops
 
     # ------------------------------------------------------------ small handlers
 
@@ -441,3 +428,18 @@ class Manager:
             DaemonStopping(node=peer.node_id, host_shutdown=body.get("machine") is True)
         )
         return {}
+
+
+async def _drive_canaries(leader: LeaderContext) -> None:
+    while True:
+        await leader.wait_until(with_canaries)
+        from swarmpy.manager.canary import drive
+
+        await drive(leader)
+
+
+async def _judge_updates(leader: LeaderContext) -> None:
+    await leader.wait_until(lambda state: state.indexes["service", "judged"].get(""))
+    from swarmpy.manager.update_judge import judge_updates
+
+    await judge_updates(leader)

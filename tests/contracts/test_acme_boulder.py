@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy.adapters.acme import AcmeClient, client
+from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.manager.routes import certificates as issuer
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.pki import routes as pki
@@ -62,7 +63,8 @@ class Cluster(Routed):
         else:
             self.next_order()
         clock = SimpleNamespace(now=lambda: self.now)
-        leader = issuer.CertificateIssuer(self, submit, clock, Client(self), asyncio.Event())
+        context = LeaderContext(self, submit, open_stream=None, now=None, clock=clock, entropy=None)
+        leader = issuer.CertificateIssuer(context, None, Client(self))
         await leader._run_step(self.state, orders.next_step(self.now, self.state, self.item()))
         return self.item()
 

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.store import Store
 from swarmpy.model.commands import AnyCommand, Result, SetRole
@@ -52,37 +53,40 @@ class RoleManager:
         reachability: ReachabilityChecker,
         submit: Submit,
     ) -> None:
-        self._member_id, self._log, self._store, self._submit = member_id, log, store, submit
+        self._member_id = member_id
+        self._log = log
+        self._store = store
+        self._submit = submit
         self._reachability = reachability
         self._membership_lock = asyncio.Lock()
         """Held while Raft membership and the matching role change together."""
 
-    async def run(self) -> None:
+    async def run(self, leader: LeaderContext) -> None:
         """Reconcile after every node change until cancelled."""
         while True:
-            state = self._store.state
+            state = leader.state
             converged = True
             for node in state.nodes:
                 converged = await self._reconcile_role(node) and converged
             await self._remove_stale_members()
             if converged:
-                await self._wait_node_change(state)
+                await self._wait_node_change(leader, state)
             else:
                 await asyncio.sleep(RETRY_INTERVAL)
 
-    async def _wait_node_change(self, since: ClusterState) -> None:
+    async def _wait_node_change(self, leader: LeaderContext, since: ClusterState) -> None:
         """Wait up to RETRY_INTERVAL for a node to change, ignoring the far more frequent task changes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_INTERVAL):
-                while self._store.state.nodes is since.nodes:
-                    await self._store.wait_changed(self._store.state.version, timeout=RETRY_INTERVAL)
+                await leader.wait_until(lambda state: state.nodes is not since.nodes)
 
     async def join_raft(self, peer: Peer, body: Body) -> Body:
         """Serve `control.join_raft`: add a manager as a Raft member. {node_id, seat, address, lineage} -> {}.
 
         `seat` is the member ID. `lineage` is the log epoch, or None if the manager's log is empty.
         """
-        member_id, address = body.get("seat"), body.get("address")
+        member_id = body.get("seat")
+        address = body.get("address")
         if (
             not isinstance(member_id, str)
             or not isinstance(address, str)
@@ -146,8 +150,10 @@ class RoleManager:
 
     def _is_voter(self, member_id: str, address: str = "") -> bool:
         """Return whether the member is a voter, at `address` if one is given."""
-        return any(member.voter and member.id == member_id and address in ("", member.address)
-                   for member in self._log.status().members)  # fmt: skip
+        return any(
+            member.voter and member.id == member_id and address in ("", member.address)
+            for member in self._log.status().members
+        )
 
     def _members_of(self, node_id: str) -> list[RaftMember]:
         return [member for member in self._log.status().members if node_id_of(member.id) == node_id]

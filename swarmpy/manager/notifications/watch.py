@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from swarmpy.manager.leader_loop import Watch
 from swarmpy.manager.notifications.parts import ManagerParts, NotifierPorts
 from swarmpy.ports import Body, Peer
 from swarmpy.ports.audit import current_caller
+from swarmpy.state.snapshot import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.manager.notifications.outage import OutageReporter
@@ -23,7 +24,8 @@ class Notifications:
     """Runs on every manager, whether or not there is a leader."""
 
     def __init__(self, manager: ManagerParts, ports: NotifierPorts) -> None:
-        self._manager, self._ports = manager, ports
+        self._manager = manager
+        self._ports = ports
         self._reporter: OutageReporter | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -44,7 +46,8 @@ class Notifications:
 
     async def _run(self) -> None:
         current_caller.set(None)  # its work is not that of the API caller who started the manager
-        await self._until(lambda: len(self._manager.store.state.receivers) > 0)
+        with Watch(self._manager.store, lambda _old, new: _has_receivers(new)) as watch:
+            await watch.wait_until(_has_receivers)
         from swarmpy.manager.notifications.journal import Journal
         from swarmpy.manager.notifications.notifier import Notifier
         from swarmpy.manager.notifications.outage import OutageReporter
@@ -60,11 +63,6 @@ class Notifications:
                 logger.exception("notifier failed, restarting it")
             await asyncio.sleep(RESTART_DELAY)
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
-        met = asyncio.Event()
-        unwatch = self._manager.store.watch(lambda _old, _new: met.set() if condition() else None)
-        try:
-            if not condition():
-                await met.wait()
-        finally:
-            unwatch()
+
+def _has_receivers(state: ClusterState) -> bool:
+    return len(state.receivers) > 0

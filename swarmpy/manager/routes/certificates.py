@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store import Store
-from swarmpy.model.commands import AnyCommand, CreateInternalCA, RecordCertificate, Result
+from swarmpy.manager.leader_loop import LeaderContext, Watch
+from swarmpy.model.commands import CreateInternalCA, RecordCertificate
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import AcmeAccount, Certificate, InternalCA
 from swarmpy.model.specs import SECOND
@@ -26,7 +26,6 @@ from swarmpy.model.specs.dns_provider import DnsProvider
 from swarmpy.pki import routes as pki
 from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.routes import certificates, orders
-from swarmpy.ports import Clock
 from swarmpy.ports.acme import Acme, AcmeError, OrderStatus
 from swarmpy.state.snapshot import ClusterState
 
@@ -46,18 +45,13 @@ _REMOTE = ("order", "continue", "ask")
 
 
 class CertificateIssuer:
-    """Runs during one term, with at most one job per certificate. `changed` makes it plan again."""
+    """Runs during one term, with at most one job per certificate. `watch` makes it plan again."""
 
-    def __init__(
-        self,
-        store: Store,
-        submit: Callable[[AnyCommand], Awaitable[Result]],
-        clock: Clock,
-        acme: Acme,
-        changed: asyncio.Event,
-    ) -> None:
-        self._store, self._submit, self._clock, self._acme = store, submit, clock, acme
-        self._changed = changed
+    def __init__(self, leader: LeaderContext, watch: Watch, acme: Acme) -> None:
+        self._leader = leader
+        self._clock = leader.clock
+        self._watch = watch
+        self._acme = acme
         self._jobs: dict[str, bool] = {}
         """Whether the job uses the network, by certificate ID."""
         self._counting = asyncio.Lock()
@@ -66,18 +60,17 @@ class CertificateIssuer:
         """Start the steps that are due, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                self._changed.clear()
-                now, state = self._clock.now(), self._store.state
+                now = self._clock.now()
+                state = self._watch.read()
                 steps, wake_at = orders.plan(now, state)
                 for step in steps:
-                    key, remote = step.certificate.id, step.action in _REMOTE
+                    key = step.certificate.id
+                    remote = step.action in _REMOTE
                     if key not in self._jobs and list(self._jobs.values()).count(remote) < MAX_JOBS:
                         self._jobs[key] = remote
                         group.create_task(self._run_job(state, step))
                 delay = None if wake_at is None else min((wake_at - now) / SECOND + 0.01, MAX_SLEEP)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(delay):
-                        await self._changed.wait()
+                await self._watch.wait(delay)
                 if steps:
                     await asyncio.sleep(0.05)  # plan once for the jobs that end together
 
@@ -92,13 +85,14 @@ class CertificateIssuer:
             await asyncio.sleep(MAX_SLEEP)
         finally:
             del self._jobs[step.certificate.id]
-            self._changed.set()
+            self._watch.wake()
 
     async def _run_step(self, state: ClusterState, step: orders.Step) -> None:
-        item, account = step.certificate, certificates.account_of(state)
+        item = step.certificate
+        account = certificates.account_of(state)
         match step.action:
             case "record" | "forget":
-                await self._submit(RecordCertificate(certificate=item, remove=step.action == "forget"))
+                await self._leader.submit(RecordCertificate(certificate=item, remove=step.action == "forget"))
             case "import":
                 await self._import(state, item)
             case "sign":
@@ -125,7 +119,7 @@ class CertificateIssuer:
         assert state.cluster is not None
         if (ca := state.cluster.internal_ca) is None:
             created = pki.create_ca(f"swarmpy internal CA {state.cluster.id}", self._clock.now())
-            await self._submit(CreateInternalCA(authority=InternalCA(*created)))
+            await self._leader.submit(CreateInternalCA(authority=InternalCA(*created)))
         else:
             await self._record_issued(item, pki.issue(ca.cert, ca.key, item.host, self._clock.now()))
 
@@ -141,7 +135,8 @@ class CertificateIssuer:
         if dead:
             logger.warning("route's addresses do not answer: host=%s addresses=%s", item.host, ",".join(dead))
         async with self._counting:  # other jobs may have used up the account's limit since the plan
-            now, current = self._clock.now(), self._store.state
+            now = self._clock.now()
+            current = self._leader.state
             if certificates.account_of(current) != account or orders.allowed_time(now, current, item) > now:
                 return
             item = await self._record(orders.ordering(now, item))
@@ -181,13 +176,14 @@ class CertificateIssuer:
         await self._record(orders.issued(self._clock.now(), item, bundle.chain, bundle.key, period))
 
     async def _record_failure(self, state: ClusterState, item: Certificate, error: AcmeError) -> None:
-        now, wait = self._clock.now(), error.retry_after
+        now = self._clock.now()
+        wait = error.retry_after
         await self._record(orders.failed(now, state, item, str(error), final=error.final, retry_after=wait))
 
     async def _record(self, item: Certificate) -> Certificate:
         """Commit the certificate and return it with its new version. Raises ClusterError."""
-        await self._submit(RecordCertificate(certificate=item))
-        return self._store.state.certificates.rows[item.id]
+        await self._leader.submit(RecordCertificate(certificate=item))
+        return self._leader.state.certificates.rows[item.id]
 
 
 @dataclass(slots=True)

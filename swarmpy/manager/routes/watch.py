@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
-from swarmpy.manager.store import Store
-from swarmpy.model.commands import AnyCommand, Result
+from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.ports import Clock
 from swarmpy.ports.acme import Acme
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import changed_ids
@@ -33,18 +28,10 @@ def has_routes(state: ClusterState) -> bool:
     return bool(len(state.certificates)) or any(ROUTES_LABEL in service.spec for service in services)
 
 
-async def issue_certificates(
-    store: Store, submit: Callable[[AnyCommand], Awaitable[Result]], clock: Clock, acme: Acme
-) -> None:
+async def issue_certificates(leader: LeaderContext, acme: Acme) -> None:
     """Wait for the first route, then run the issuer until cancelled."""
-    changed = asyncio.Event()
-    unwatch = store.watch(lambda before, after: changed.set() if may_differ(before, after) else None)
-    try:
-        while not has_routes(store.state):
-            await changed.wait()
-            changed.clear()
+    with leader.watch(may_differ) as watch:
+        await watch.wait_until(has_routes)
         from swarmpy.manager.routes.certificates import CertificateIssuer
 
-        await CertificateIssuer(store, submit, clock, acme, changed).run()
-    finally:
-        unwatch()
+        await CertificateIssuer(leader, watch, acme).run()

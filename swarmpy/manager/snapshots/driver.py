@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
 
+from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.manager.snapshots.capture import Capture, Resources
-from swarmpy.manager.store import Store
-from swarmpy.model.commands import AnyCommand, RecordSnapshot, Result, StartSnapshot
+from swarmpy.model.commands import RecordSnapshot, StartSnapshot
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
@@ -39,41 +38,34 @@ PROGRESS_INTERVAL = 3.0
 RETRY_INTERVAL = 1.0
 
 
+def _concerns(old: ClusterState, new: ClusterState) -> bool:
+    return old.cluster is not new.cluster or old.snapshots is not new.snapshots
+
+
 class SnapshotDriver:
     """Runs during one term."""
 
-    def __init__(
-        self, store: Store, submit: Callable[[AnyCommand], Awaitable[Result]], resources: Resources
-    ) -> None:
-        self._store, self._submit, self._resources = store, submit, resources
-        self._restic, self._clock = resources.restic, resources.clock
-        self._changed = asyncio.Event()
+    def __init__(self, leader: LeaderContext, resources: Resources) -> None:
+        self._leader = leader
+        self._resources = resources
+        self._restic = resources.restic
+        self._clock = resources.clock
+        self._watch = leader.watch(_concerns)
 
     async def run(self) -> None:
         """Work until cancelled."""
-        unwatch = self._store.watch(self._on_change)
-        try:
+        with self._watch:
             while True:
-                self._changed.clear()
                 try:
-                    await self._step(self._store.state)
+                    await self._step(self._watch.read())
                 except ClusterError as error:
                     logger.warning("snapshot not advanced: error=%r", error.message)
                     await asyncio.sleep(RETRY_INTERVAL)
-        finally:
-            unwatch()
-
-    def _on_change(self, old: ClusterState, new: ClusterState) -> None:
-        if old.cluster is not new.cluster or old.snapshots is not new.snapshots:
-            self._changed.set()
-
-    async def _wait(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
 
     async def _step(self, state: ClusterState) -> None:
-        settings, run, now = schedule.settings_of(state), schedule.next_run(state), self._clock.now()
+        settings = schedule.settings_of(state)
+        run = schedule.next_run(state)
+        now = self._clock.now()
         if settings is not None and run is not None:
             await self._supervise(run, settings)
         elif 0 < (due := schedule.due_at(now, state)) <= now:
@@ -81,22 +73,20 @@ class SnapshotDriver:
         elif requested_at := verification.due(now, state):
             await self._start(requested_at=requested_at, verify=True)
         else:
-            await self._wait(min(CLOCK_INTERVAL, (due - now) / SECOND) if due else CLOCK_INTERVAL)
+            await self._watch.wait(min(CLOCK_INTERVAL, (due - now) / SECOND) if due else CLOCK_INTERVAL)
 
     async def _start(self, *, requested_at: int, verify: bool) -> None:
         key = random_id(self._resources.entropy.token)
         run = Snapshot(id=key, verify=verify, scheduled=True, requested_at=requested_at)
-        await self._submit(StartSnapshot(snapshot=run))
+        await self._leader.submit(StartSnapshot(snapshot=run))
 
     async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
         """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
         stage = self._apply_retention if run.ended else self._carry_out
         task = asyncio.create_task(stage(run, settings), name="snapshot")
-        task.add_done_callback(lambda _: self._changed.set())
+        task.add_done_callback(lambda _: self._watch.wake())
         try:
-            while not task.done() and run.id in self._store.state.snapshots:
-                await self._changed.wait()
-                self._changed.clear()
+            await self._watch.wait_until(lambda state: task.done() or run.id not in state.snapshots)
             if task.done():
                 task.result()
         finally:
@@ -104,7 +94,7 @@ class SnapshotDriver:
             await asyncio.wait([task])
 
     async def _record(self, run: Snapshot) -> None:
-        await self._submit(RecordSnapshot(snapshot=run))
+        await self._leader.submit(RecordSnapshot(snapshot=run))
 
     async def _carry_out(self, run: Snapshot, settings: SnapshotSettings) -> None:
         activities: dict[str, str] = {}
@@ -123,23 +113,23 @@ class SnapshotDriver:
     async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
         activities[""] = "opening the repository"
         await self._clear_locks(settings.repository)
-        await isolate(self._store.state, self._restic.gateway, self._submit)
-        settings = schedule.settings_of(self._store.state) or settings
+        await isolate(self._leader.state, self._restic.gateway, self._leader.submit)
+        settings = schedule.settings_of(self._leader.state) or settings
         await (await self._volume_repositories(settings)).clear_locks(
-            self._resources.open_stream, list(self._store.state.nodes)
+            self._resources.open_stream, list(self._leader.state.nodes)
         )
         if run.verify:
             return await self._verify(run, settings, partial(activities.__setitem__, ""))
-        return await Capture(self._resources, self._store.state, run, settings, activities).run()
+        return await Capture(self._resources, self._leader.state, run, settings, activities).run()
 
     async def _clear_locks(self, repository: Repository) -> None:
-        await clear_locks(self._resources.open_stream, self._restic, repository, self._store.state.nodes)
+        await clear_locks(self._resources.open_stream, self._restic, repository, self._leader.state.nodes)
 
     async def _volume_repositories(self, settings: SnapshotSettings) -> VolumeRepositories:
-        assert self._store.state.cluster is not None
+        assert self._leader.state.cluster is not None
         if settings.legacy_nodes is None:
-            return VolumeRepositories(self._restic, settings.repository, self._store.state.cluster.id, {})
-        return await VolumeRepositories.find(self._restic, settings.repository, self._store.state.cluster.id)
+            return VolumeRepositories(self._restic, settings.repository, self._leader.state.cluster.id, {})
+        return await VolumeRepositories.find(self._restic, settings.repository, self._leader.state.cluster.id)
 
     async def _follow(
         self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
@@ -160,8 +150,8 @@ class SnapshotDriver:
         return replace(run, state="failed", errors=(str(error),))
 
     def _host(self) -> str:
-        assert self._store.state.cluster is not None
-        return host_of(self._store.state.cluster.id)
+        assert self._leader.state.cluster is not None
+        return host_of(self._leader.state.cluster.id)
 
     async def _verify(
         self, run: Snapshot, settings: SnapshotSettings, report: Callable[[str], None]
@@ -169,7 +159,7 @@ class SnapshotDriver:
         stored = await self._restic.snapshots(settings.repository, self._host())
         if not (found := manifests(stored)):
             raise ResticError("the repository has no snapshot of this cluster: run 'swarmpy snapshot create'")
-        part = verification.part_of(self._store.state, run)
+        part = verification.part_of(self._leader.state, run)
         doing = "reading the repository" if part == (1, 1) else f"reading part {part[0]} of {part[1]}"
         report(doing)
         await self._restic.check(settings.repository, lambda text: report(f"{doing} ({text})"), part)
@@ -180,9 +170,12 @@ class SnapshotDriver:
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
 
     async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
-        repository, host, now = settings.repository, self._host(), self._clock.now()
+        repository = settings.repository
+        host = self._host()
+        now = self._clock.now()
         try:
-            stored, expired = await self._restic.snapshots(repository, host), []
+            stored = await self._restic.snapshots(repository, host)
+            expired = []
             if not any(item.id.startswith(run.restic_id) for item in stored):
                 raise ResticError("the repository's listing lacks the snapshot that was just stored")
             if settings.keep:
@@ -190,14 +183,15 @@ class SnapshotDriver:
             repositories = await self._volume_repositories(settings)
             everything = sorted([*stored, *repositories.snapshots()], key=lambda item: item.time)
             await self._record(run)  # proves that no later leader had stored anything when this was listed
-            done, volumes = replace(run, retention="done"), self._store.state.restoring_volumes()
+            done = replace(run, retention="done")
+            volumes = self._leader.state.restoring_volumes()
             restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
             if doomed := retention.removable(now, everything, expired, restoring):
                 await self._clear_locks(repository)
                 own = {item.id for item in stored}
                 await forget_in_order(self._restic, repository, stored, [key for key in doomed if key in own])
                 errors = await repositories.forget(set(doomed))
-                if retention.is_prune_due(now, self._store.state):
+                if retention.is_prune_due(now, self._leader.state):
                     await self._restic.prune(repository)
                     errors += await repositories.prune()
                     done = replace(run, retention="pruned")

@@ -14,8 +14,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.manager.store import Store
-from swarmpy.manager.volumes.mover import LeaderControl, Submit
+from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
 from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
@@ -28,8 +27,8 @@ from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import Stream
 from swarmpy.ports.restic import Restic
 from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.volume_copy import OpenStream, expect
-from swarmpy.streams.volume_lease import Control, Lease
+from swarmpy.streams.volume_copy import expect
+from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
 
@@ -41,16 +40,15 @@ _UNCERTAIN = "; the volume there is either unchanged or wholly restored"
 class _Attempt:
     """One attempt to restore a volume on its target."""
 
-    def __init__(
-        self, control: Control, open_stream: OpenStream, restic: Restic | None, volume: Volume
-    ) -> None:
+    def __init__(self, leader: LeaderContext, restic: Restic | None, volume: Volume) -> None:
+        self._leader = leader
         self._restic = restic
-        self._control, self._open_stream, self._volume = control, open_stream, volume
+        self._volume = volume
         self.status = restore_of(volume)
 
     async def run(self) -> None:
         """Carry the restore out, or record why it failed."""
-        state = await self._control.read_state()
+        state = self._leader.state
         fields = self.status.name, node_name(state, self.status.target), self.status.snapshot[:8]
         try:
             await self._restore(state)
@@ -65,18 +63,22 @@ class _Attempt:
             logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
 
     async def _restore(self, state: ClusterState) -> None:
-        status, node = self.status, state.nodes.get(self.status.target)
+        status = self.status
+        node = state.nodes.get(self.status.target)
         if node is None or not is_reachable(node):
             raise Unavailable(f"node {node_name(state, status.target)} is down: choose another node")
         target = vs.ImportParams(
-            name=status.name, overwrite=status.overwrite or status.written, labels=status.labels,
-            options=self._volume.options, size=status.total,
-        )  # fmt: skip
+            name=status.name,
+            overwrite=status.overwrite or status.written,
+            labels=status.labels,
+            options=self._volume.options,
+            size=status.total,
+        )
         try:
             async with AsyncExitStack() as streams, AsyncExitStack() as access:
                 repository, snapshot = await access.enter_async_context(await self._source(state, node))
                 params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
-                opening = self._open_stream(node, vs.RESTORE, msgspec.to_builtins(params))
+                opening = self._leader.open_stream(node, vs.RESTORE, msgspec.to_builtins(params))
                 await self._stage(stream := await streams.enter_async_context(opening))
                 await access.aclose()
                 await self._commit(stream, node)
@@ -96,11 +98,11 @@ class _Attempt:
 
         if self._restic is None:
             raise FailedPrecondition("the leader cannot run restic")
-        await isolate(state, self._restic.gateway, self._control.submit)
-        cluster = (await self._control.read_state()).cluster
+        await isolate(state, self._restic.gateway, self._leader.submit)
+        cluster = self._leader.state.cluster
         if cluster is None or cluster.snapshots is None:
             raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
-        return readable(self._open_stream, self._restic.gateway, cluster.snapshots, node, self.status)
+        return readable(self._leader.open_stream, self._restic.gateway, cluster.snapshots, node, self.status)
 
     async def _stage(self, stream: Stream) -> None:
         await expect(stream, "ready")
@@ -113,7 +115,7 @@ class _Attempt:
 
     async def _commit(self, stream: Stream, node: Node) -> None:
         """Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end."""
-        lease = Lease(self._control, self.status.id, (self.status.name,), [node], "a restore")
+        lease = Lease(self._leader, self.status.id, (self.status.name,), [node], "a restore")
         async with lease.held():
             written = self.status.written
             await self._enter("committing")
@@ -124,65 +126,47 @@ class _Attempt:
             except (AlreadyExists, FailedPrecondition):  # refused, so what is there is somebody else's
                 self.status = replace(self.status, written=written)
                 raise
-            await self._control.submit(
+            await self._leader.submit(
                 ReportRestore(volume=self._volume.id, restore=self.status, holder=lease.holder)
             )
 
     async def _enter(self, phase: RestorePhase, *, copied: int = 0, error: str = "") -> None:
         written = self.status.written or phase == "committing"
         status = replace(self.status, phase=phase, copied=copied, error=error, written=written)
-        await self._control.submit(ReportRestore(volume=self._volume.id, restore=status))
+        await self._leader.submit(ReportRestore(volume=self._volume.id, restore=status))
         self.status = status
 
 
 class VolumeRestorer:
-    """Runs during one term, and does nothing while there is no restore. `now` is the cluster time."""
+    """Runs during one term, and does nothing while there is no restore."""
 
-    def __init__(
-        self,
-        store: Store,
-        open_stream: OpenStream,
-        submit: Submit,
-        now: Callable[[], int],
-        restic: Callable[[], Restic | None],
-    ) -> None:
+    def __init__(self, leader: LeaderContext, restic: Callable[[], Restic | None]) -> None:
+        self._leader = leader
         self._restic = restic
-        self._store, self._open_stream, self._now = store, open_stream, now
-        self._control, self._changed = LeaderControl(store, submit), asyncio.Event()
+        self._watch = leader.watch(lambda old, new: bool(old.restoring_volumes() or new.restoring_volumes()))
         self._jobs: dict[str, tuple[_Attempt, asyncio.Task[None]]] = {}
         """By volume ID."""
 
     async def run(self) -> None:
         """Keep the restores planned, start those whose turn has come, and stop those that were cancelled."""
-        unwatch = self._store.watch(self._on_change)
-        try:
+        with self._watch:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    self._changed.clear()
-                    wake_at = await self._advance()
-                    self._reconcile(group, self._store.state)
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(wake_at and max(0, wake_at - self._now()) / SECOND):
-                            await self._changed.wait()
+                    wake_at = await self._advance(self._watch.read())
+                    self._reconcile(group, self._leader.state)
+                    await self._watch.wait(wake_at and max(0, wake_at - self._leader.now()) / SECOND)
                     await asyncio.sleep(MIN_INTERVAL)
-        finally:
-            unwatch()
 
-    def _on_change(self, old: ClusterState, new: ClusterState) -> None:
-        if old.restoring_volumes() or new.restoring_volumes():
-            self._changed.set()
-
-    async def _advance(self) -> int | None:
-        state = self._store.state
+    async def _advance(self, state: ClusterState) -> int | None:
         if not state.restoring_volumes():
             return None
-        plan = restore_planner.plan(self._now(), state)
+        plan = restore_planner.plan(self._leader.now(), state)
         if plan.changes:
             try:
-                await self._control.submit(AdvanceRestores())
+                await self._leader.submit(AdvanceRestores())
             except ClusterError as error:
                 logger.warning("restores not planned: error=%s", error.message)
-            return self._now()
+            return self._leader.now()
         return plan.wake_at
 
     def _reconcile(self, group: asyncio.TaskGroup, state: ClusterState) -> None:
@@ -193,7 +177,7 @@ class VolumeRestorer:
             if not is_wanted and not task.cancelling() and (wanted or attempt.status.phase != "committing"):
                 task.cancel()
         for volume in restore_planner.startable(state, set(self._jobs)):
-            attempt = _Attempt(self._control, self._open_stream, self._restic(), volume)
+            attempt = _Attempt(self._leader, self._restic(), volume)
             task = group.create_task(attempt.run(), name="volume-restore")
-            task.add_done_callback(lambda _: self._changed.set())
+            task.add_done_callback(lambda _: self._watch.wake())
             self._jobs[volume.id] = attempt, task
