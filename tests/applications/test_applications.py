@@ -16,7 +16,7 @@ from swarmpy.lab import nodes
 from tests.applications import catalog
 from tests.applications.deployment import STACK, deployed
 from tests.applications.steps import STEPS
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.lab, pytest.mark.applications, pytest.mark.timeout(600)]
 
@@ -71,3 +71,28 @@ def test_no_request_fails(
             with subtests.test(step.__name__), deployment.step(step.__name__):
                 step(deployment)
         deployment.assert_nothing_lost()
+
+
+@pytest.mark.full
+def test_no_bad_release_succeeds_after_a_paused_one(three_nodes: Cluster, tmp_path: Path) -> None:
+    """The site is down from the first release on, because a single writer is not rolled back unasked."""
+
+    def answers_with_errors() -> bool:
+        return bool(deployment.tasks()) and all(one.status == 500 for one in deployment.client.get("/"))
+
+    application = catalog.NODE
+    three_nodes.swarmpy("swarm", "update", "--task-history-limit", "1")
+    with deployed(three_nodes, application, tmp_path) as deployment:
+        assert "paused" in deployment.release_bad(application.crash)
+        assert "status 500" in deployment.release_bad(application.errors)
+        wait_until(answers_with_errors, 90, "the paused release has been restarted")
+        with deployment.edited(application.errors):
+            assert "stays paused" in deployment.deploy(status=1)
+        output = deployment.release_bad(application.write_errors)
+        assert "requests failed" in output
+        assert f"run 'swarmpy stack rollback {STACK}'" in output
+        deployment.swarmpy("stack", "rollback", STACK)
+        deployment.assert_serves()
+        deployment.assert_nothing_lost()
+        history = deployment.swarmpy("stack", "history", "--format", "{{.State}}", STACK).split()
+        assert history == ["succeeded", *["failed"] * (len(history) - 2), "succeeded"]

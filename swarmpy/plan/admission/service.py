@@ -46,8 +46,9 @@ from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
+from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
-from swarmpy.plan.orchestrator.update_failures import is_updating
+from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -217,10 +218,12 @@ def apply_update(
     dependencies.check(state, service, spec)
     changed = _task_spec_parts(raw) != _task_spec_parts(parse_spec(service.spec))
     changed |= changes_endpoint(service.spec, text)
-    if _keeps_rollback_target(state, service, changed=changed):
+    if _keeps_rollback_target(state, service, text, changed=changed):
         previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
     else:
         previous = (service.spec, service.spec_version, service.auth)
+    keeps_status = _continues_update(service, changed=changed)
+    keeps_status |= _stays_failed(state, service, spec, changed=changed)
     updated = replace(
         service,
         spec=text,
@@ -229,7 +232,7 @@ def apply_update(
         previous_spec=previous[0],
         previous_spec_version=previous[1],
         previous_auth=previous[2],
-        update=service.update if _continues_update(service, changed=changed) else _kept_pause(service, text),
+        update=service.update if keeps_status else _kept_pause(service, text),
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
     )
     stale = command.version != service.version
@@ -237,20 +240,37 @@ def apply_update(
     return _start_job_iteration(now, state, service, updated), warnings
 
 
-def _keeps_rollback_target(state: ClusterState, service: Service, *, changed: bool) -> bool:
+def _keeps_rollback_target(state: ClusterState, service: Service, spec: str, *, changed: bool) -> bool:
     """Return whether a change during an unfinished update leaves the previous spec as it is. Scaling does. So
-    does a new version of a routed service whose previous one still runs: the one in between is not known to
-    work.
+    does a new version of a routed service, because the one in between is not known to work. The exception is
+    a return to the previous spec after its tasks have stopped.
     """
     if service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         return False
     if not changed:
         return True
-    return bool(service.view.routes and service.previous_spec) and any(
+    if not (service.view.routes and service.previous_spec):
+        return False
+    return spec != service.previous_spec or _runs_older_version(state, service)
+
+
+def _runs_older_version(state: ClusterState, service: Service) -> bool:
+    return any(
         task.desired is task.status.state is TaskState.RUNNING
         and task.spec_version <= service.previous_spec_version
         for task in state.tasks_of(service.id)
     )
+
+
+def _stays_failed(state: ClusterState, service: Service, spec: ServiceSpec, *, changed: bool) -> bool:
+    """Return whether a change leaves a failed update paused. With no task left to replace, resuming it would
+    only declare a version good that still answers with errors.
+    """
+    if changed or service.update is None or service.update.state != PAUSED:
+        return False
+    if spec.routes != service.view.routes or not (spec.is_global or spec.replicas):
+        return False
+    return not _runs_older_version(state, service) and has_regressed(service, [*state.tasks_of(service.id)])
 
 
 def _continues_update(service: Service, *, changed: bool) -> bool:

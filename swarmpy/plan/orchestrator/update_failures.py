@@ -99,8 +99,8 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
     before = service_view(service.previous_spec or "{}").task_template.container
     if not service.previous_spec or container.image == before.image:
         return ""
-    for task in state.tasks_of(service.id):
-        if task.spec_version != service.spec_version or not _may_have_run(task):
+    for task in _tasks_since_previous(state, service):
+        if task.view.container.image == before.image or not _may_have_run(service, task):
             continue
         if names := exclusive_volumes(state, service, task):
             return f"volume {min(names)}"
@@ -111,9 +111,24 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
     return ""
 
 
-def _may_have_run(task: Task) -> bool:
+def _tasks_since_previous(state: ClusterState, service: Service) -> list[Task]:
+    """Return the tasks of the current version, and of failed ones that a rollback would skip."""
+    tasks = list(state.tasks_of(service.id))
+    previous = service.previous_spec_version
+    since = max((task.created_at for task in tasks if task.spec_version == previous), default=0)
+    return [
+        task
+        for task in tasks
+        if task.spec_version == service.spec_version
+        or (task.spec_version > previous and task.created_at > since and not task.is_canary)
+    ]
+
+
+def _may_have_run(service: Service, task: Task) -> bool:
+    """Any task of an earlier version counts, because those that it restarted may have been reaped."""
     reached = task.status.state
-    return reached >= TaskState.STARTING and reached is not TaskState.REJECTED and not task.only_pulls
+    has_started = reached >= TaskState.STARTING or task.spec_version != service.spec_version
+    return has_started and reached is not TaskState.REJECTED and not task.only_pulls
 
 
 def _pause(service: Service, status: UpdateStatus, state: str, message: str) -> Plan:

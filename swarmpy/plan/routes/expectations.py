@@ -1,7 +1,8 @@
 """Which answer to its readiness probe a routed task must give, going by what earlier tasks answered.
 
-Only a changed spec must pass, and only if its predecessor did. So a service that always answers with a server
-error still deploys, and any service returns after a reboot, even before its database does.
+Only a changed spec must pass, and only if the last version that served did, whatever failed in between. So a
+service that always answers with a server error still deploys, and any service returns after a reboot, even
+before its database does.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, passes
 from swarmpy.model.specs import endpoint_view
+from swarmpy.plan.orchestrator.probe_history import has_run, last_to_pass
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, is_updating
 from swarmpy.state.snapshot import ClusterState
 
@@ -19,7 +21,7 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
     earlier = [
         other
         for other in state.tasks_of(service.id)
-        if (other.ran_for or other.status.state is TaskState.RUNNING) and endpoint_view(other.endpoint).routed
+        if has_run(other) and endpoint_view(other.endpoint).routed
     ]
     predecessors = _predecessors(service, task, earlier)
     spec = service.requested.view if task.is_canary else service.view
@@ -27,7 +29,8 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
 
 
 def _demand(route: str, earlier: list[Task], predecessors: list[Task]) -> str:
-    if _has_passed(route, predecessors):
+    running = [task for task in predecessors if task.status.state is TaskState.RUNNING]
+    if _has_passed(route, running) or last_to_pass(route, predecessors):
         return PASS
     if _has_passed(route, earlier):
         return PREFER_PASS
@@ -40,12 +43,12 @@ def _has_passed(route: str, tasks: list[Task]) -> bool:
 
 
 def _predecessors(service: Service, task: Task, earlier: list[Task]) -> list[Task]:
-    """Return the tasks of the version that `task` is to take over from, or none if its spec is not new."""
+    """Return the tasks of the versions that `task` is to take over from, or none if its spec is not new."""
     others = [other for other in earlier if other.spec_version != task.spec_version and not other.is_canary]
     running = [other for other in others if other.status.state is TaskState.RUNNING]
     is_current = task.spec_version == service.spec_version
     if task.is_canary or (is_current and is_updating(service)):
-        return running or sorted(others, key=lambda other: other.state_since)[-1:]
+        return others
     # Once an update has failed and nothing else serves, the new version's other pages are better than none.
     is_paused = service.update is not None and service.update.state in (PAUSED, ROLLBACK_PAUSED)
     return running if is_current and is_paused else []

@@ -204,6 +204,11 @@ def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool)
     if auth not in ("", old.auth):
         return "its registry credentials are replaced"
     if old.update is not None and old.update.state in update.PAUSED_STATES and not old.update.by_user:
+        if draft.state.services[old.id].update == old.update:
+            return (
+                "its update stays paused, because this version has only answered with errors: "
+                f"'swarmpy service update --force {old.name}' tries it again"
+            )
         return "its paused update is resumed"
     if runs_once and has_exhausted_restarts(draft.state, old):
         return "the job has failed, and runs again"

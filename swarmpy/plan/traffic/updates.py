@@ -111,7 +111,7 @@ class UpdateJudge:
             self._excused_at = now
         previous = _previous_tasks(state, service, check.started_at)
         if not self._is_final:
-            self._revise_baseline(previous, check.started_at, tasks)
+            self._revise_baseline(service, previous, check.started_at, tasks)
             self._is_final = complete and (excused or not is_updating(service))
         old_waiting = _sum(previous, tasks).waiting
         self._before = self._before._replace(waiting=max(self._before.waiting, old_waiting))
@@ -128,9 +128,9 @@ class UpdateJudge:
         return None
 
     def _revise_baseline(
-        self, previous: list[Task], started_at: int, tasks: Mapping[str, TaskTraffic]
+        self, service: Service, previous: list[Task], started_at: int, tasks: Mapping[str, TaskTraffic]
     ) -> None:
-        serving = [task for task in previous if _served_at(task, started_at)]
+        serving = _last_serving(service, previous, started_at)
         if not serving:
             if self._first_old is None:  # otherwise the update has replaced them, and no history is kept
                 self._before = trend.Baseline(trend.ALREADY_DOWN)
@@ -214,7 +214,16 @@ def _previous_tasks(state: ClusterState, service: Service, started_at: int) -> l
     """Return the tasks of the version that a rollback would return to or, if it never served, the others."""
     old = [task for task in state.tasks_of(service.id) if task.spec_version != service.spec_version]
     previous = [task for task in old if task.spec_version == service.previous_spec_version]
-    return previous if any(_served_at(task, started_at) for task in previous) else old
+    return previous if _last_serving(service, previous, started_at) else old
+
+
+def _last_serving(service: Service, tasks: list[Task], started_at: int) -> list[Task]:
+    """Return those that served when the update began, or else until a failed update stopped them."""
+    if serving := [task for task in tasks if _served_at(task, started_at)]:
+        return serving
+    previous = (task for task in tasks if task.spec_version == service.previous_spec_version)
+    last = sorted(previous, key=lambda task: task.created_at)[-1:]
+    return [task for task in last if _served_at(task, task.state_since)]
 
 
 def _is_new(service: Service, task: Task) -> bool:

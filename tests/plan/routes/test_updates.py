@@ -6,8 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
+from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.features import FEATURE_LEVEL
@@ -295,3 +297,91 @@ def test_a_task_that_an_update_has_given_up_on_moves_with_its_own_spec():
     site.advance(1)
     site.start(site.newest())
     assert (site.images(), site.running("web")[0].id != old.id) == (["app:1"], True)
+
+
+def fail_a_release(site, image, failure):
+    """Pause an update of a single writer, and let its task restart until the slot's history has turned over."""
+    site.release(image)
+    site.stop_old()
+    if failure == "dies after passing":
+        site.start(site.newest())
+        site.advance(1)
+    site.crash(site.newest())
+    assert site.service.update.state == "paused"
+    for _ in range(12):
+        site.advance(400)
+        if failure == "errors":
+            site.start(site.newest(), 500)
+            site.advance(60)
+        site.crash(site.newest())
+    site.advance(400)
+    if failure == "errors":
+        site.start(site.newest(), 500)
+        site.advance(60)
+
+
+def single_writer(history_limit=5):
+    site = Site(mount=VOLUME, affinity="auto")
+    spec = json.dumps({"Orchestration": {"TaskHistoryRetentionLimit": history_limit}})
+    site.submit(UpdateCluster(version=site.state.cluster.version, spec=spec))
+    return site
+
+
+FAILURES = ["crash", "errors", "dies after passing"]
+
+
+@pytest.mark.parametrize("history_limit", [0, 1, 5])
+@pytest.mark.parametrize("failures", [[], *([one] for one in FAILURES), FAILURES], ids=str)
+def test_failed_releases_change_neither_the_demand_nor_the_rollbacks_target(failures, history_limit):
+    site = single_writer(history_limit)
+    for number, failure in enumerate(failures, 2):
+        fail_a_release(site, f"app:{number}", failure)
+    site.release("app:9")
+    site.stop_old()
+    assert site.demand() == PASS
+    site.crash(site.newest())
+    assert site.service.update.state == "paused"
+    assert service_view(site.service.previous_spec).task_template.container.image == "app:1"
+    assert len(site.tasks()) <= max(history_limit, 2) + 3
+
+
+def test_a_version_that_was_resumed_after_its_pause_is_the_rollbacks_target():
+    site = single_writer()
+    fail_a_release(site, "app:2", "crash")
+    site.start(site.newest())
+    site.release("app:2")
+    site.release("app:3")
+    assert service_view(site.service.previous_spec).task_template.container.image == "app:2"
+
+
+def test_a_version_that_served_without_being_probed_ends_the_demand():
+    site = Site()
+    site.release("app:2")
+    site.start(site.newest(), 0)
+    site.advance(6)
+    site.stop_old()
+    site.release("app:3")
+    assert site.demand() == PREFER_PASS
+
+
+@pytest.mark.parametrize("history_limit", [0, 5])
+def test_no_rollback_skips_a_failed_release_that_may_have_migrated_the_data(history_limit):
+    site = single_writer(history_limit)
+    fail_a_release(site, "app:2", "crash")
+    site.release("app:typo")
+    site.report(site.newest(), TaskState.REJECTED, "no such image")
+    assert site.service.update.state == "paused"
+    assert "may have migrated" in site.service.update.message
+
+
+@pytest.mark.parametrize("change", ["none", "it passes now", "health path"])
+def test_repeating_a_paused_release_does_not_make_it_good(change):
+    site = single_writer()
+    fail_a_release(site, "app:2", "errors")
+    if change == "it passes now":
+        task = site.newest()
+        site.put(Put(replace(task, status=replace(task.status, answers=(("shop.test", 200),)))))
+    elif change == "health path":
+        site.routes += ",health=/up"
+    site.release("app:2")
+    assert (site.service.update and site.service.update.state) == ("paused" if change == "none" else None)

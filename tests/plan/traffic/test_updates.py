@@ -229,6 +229,25 @@ def test_any_version_replaces_one_that_does_not_run():
     assert h.images() == {"app:500"}
 
 
+@pytest.mark.parametrize(("version", "outcome"), [("500-again", "failed"), (2, "succeeded")])
+@pytest.mark.parametrize("between", ["crash", "500"])
+def test_a_failed_release_does_not_lower_the_baseline(between, version, outcome):
+    config = {"Order": "stop-first", "FailureAction": "pause"}
+    h = Site(web(1, **config))
+    h.begin(web(between, **config))
+    if between == "crash":
+        while h.images() != {"app:crash"}:
+            h.run(1)
+        h.report(h.running(h.web.id)[0], TaskState.FAILED, "task: non-zero exit (1)")
+        h.submit(c.AdvanceRelease(id=h.releases[1].id))
+    else:
+        h.finish()
+        h.run(60)
+    h.begin(web(version, **config))
+    h.finish()
+    assert h.states == ["succeeded", "failed", outcome]
+
+
 @pytest.mark.parametrize("whole_stack", [True, False])
 def test_a_rollback_is_never_rolled_back(whole_stack):
     h = Site(web("500"))

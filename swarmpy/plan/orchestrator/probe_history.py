@@ -1,0 +1,47 @@
+"""Whether the last version that served passed its readiness probes, going by the tasks.
+
+A failed release may crash or answer with errors for days. It changes nothing here, because the reaper keeps
+the task that passed before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.route_probes import passes
+from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
+
+
+def has_run(task: Task) -> bool:
+    """Return whether the task runs or has run."""
+    return bool(task.ran_for) or task.status.state is TaskState.RUNNING
+
+
+def last_to_pass(route: str, tasks: Sequence[Task]) -> Task | None:
+    """Return the latest task that passed the route's probe, unless a later one has served without a probe."""
+    ran = (task for task in tasks if has_run(task) and not task.is_canary)
+    for task in sorted(ran, key=_recency, reverse=True):
+        status = dict(task.status.answers).get(route, 0)
+        if passes(status):
+            return task
+        if not status and not exited_on_its_own(task):
+            break
+    return None
+
+
+def last_passes(service: Service, tasks: Sequence[Task]) -> set[str]:
+    """Return the IDs of the tasks that were the last to pass for one of the service's routes."""
+    return {task.id for route in service.view.routes if (task := last_to_pass(route.address, tasks))}
+
+
+def has_regressed(service: Service, tasks: Sequence[Task]) -> bool:
+    """Return whether the current version has only answered with errors where an earlier one passed."""
+    current = [task for task in tasks if task.spec_version == service.spec_version]
+    answered = {route for task in current for route, _ in task.status.answers}
+    return any((task := last_to_pass(route, tasks)) and task not in current for route in answered)
+
+
+def _recency(task: Task) -> tuple[bool, int, str]:
+    return task.status.state is TaskState.RUNNING, task.state_since, task.id
