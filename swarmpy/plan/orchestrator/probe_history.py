@@ -31,9 +31,15 @@ def last_to_pass(route: str, tasks: Sequence[Task]) -> Task | None:
     return None
 
 
-def last_passes(service: Service, tasks: Sequence[Task]) -> set[str]:
-    """Return the IDs of the tasks that were the last to pass for one of the service's routes."""
-    return {task.id for route in service.view.routes if (task := last_to_pass(route.address, tasks))}
+def reference_tasks(service: Service, tasks: Sequence[Task]) -> set[str]:
+    """Return the IDs of the tasks that updates are judged against: the last to pass for each route and, until
+    an update has completed, the previous version's last, whose requests are its baseline.
+    """
+    groups = [tasks]
+    if service.update is None or not service.update.completed_at:
+        groups.append([task for task in tasks if task.spec_version == service.previous_spec_version])
+    found = (last_to_pass(route.address, group) for route in service.view.routes for group in groups)
+    return {task.id for task in found if task}
 
 
 def has_regressed(service: Service, tasks: Sequence[Task]) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ENDED, Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.probe_history import last_passes
+from swarmpy.plan.orchestrator.probe_history import reference_tasks
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, last_task, max_attempts
 from swarmpy.plan.orchestrator.slots import Slot, retire
 from swarmpy.plan.orchestrator.update_failures import is_updating
@@ -59,7 +59,7 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
     """
     if not surplus:
         return surplus
-    run, needed = slot.version_run(slot.newest), last_passes(service, slot.tasks)
+    run, needed = slot.version_run(slot.newest), reference_tasks(service, slot.tasks)
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback reused an old version: keep a task that separates its older tasks from this run.

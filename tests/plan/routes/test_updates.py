@@ -342,7 +342,7 @@ def test_failed_releases_change_neither_the_demand_nor_the_rollbacks_target(fail
     site.crash(site.newest())
     assert site.service.update.state == "paused"
     assert service_view(site.service.previous_spec).task_template.container.image == "app:1"
-    assert len(site.tasks()) <= max(history_limit, 2) + 3
+    assert len(site.tasks()) <= history_limit + 6, "only a few tasks are kept beyond the limit"
 
 
 def test_a_version_that_was_resumed_after_its_pause_is_the_rollbacks_target():
@@ -385,3 +385,16 @@ def test_repeating_a_paused_release_does_not_make_it_good(change):
         site.routes += ",health=/up"
     site.release("app:2")
     assert (site.service.update and site.service.update.state) == ("paused" if change == "none" else None)
+
+
+def test_the_last_good_task_is_kept_as_the_baseline_until_an_update_completes():
+    site = single_writer(history_limit=1)
+    [good] = site.running("web")
+    fail_a_release(site, "app:2", "errors")
+    site.release("app:3")
+    site.stop_old()
+    site.start(site.newest())
+    site.advance(1)
+    assert good.id in site.state.tasks
+    site.advance(60)
+    assert (site.service.update.state, len(site.tasks())) == ("completed", 1)
