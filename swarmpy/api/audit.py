@@ -1,7 +1,7 @@
 """The caller's identity, and audit log lines for API requests.
 
 A request that submits a command is logged by the leader. Any other request that may change something is
-logged here when it ends, as `API request served`, unless its handler calls `audit` with a phrase of its own.
+logged here when it ends, as `API request served`, unless its handler calls `audit` to log the route's phrase.
 """
 
 from __future__ import annotations
@@ -24,16 +24,10 @@ from swarmpy.ports.audit import current_caller, current_user, log_audit
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-UNAUDITED_PATHS = frozenset(
-    {
-        "/swarmpy/v1/progress",
-        "/swarmpy/v1/images/missing",
-        "/containers/create",
-        "/networks/{id}/connect",
-        "/networks/{id}/disconnect",
-    }
-)
-"""POST routes that only read, or that concern one Engine's containers, like the requests tunnelled to it."""
+SERVED = "API request served"
+"""The phrase of the default line."""
+UNAUDITED = ()
+"""For POST routes that only read, or that concern one Engine's containers, like requests tunnelled to it."""
 
 _PEER_CREDENTIALS = struct.Struct("iII")
 _NO_LOGIN = 2**32 - 1
@@ -45,6 +39,7 @@ class _Scope:
     """The audit state of one request. The tasks that its handler starts share it."""
 
     local: LocalNode
+    phrase: str
     logged: bool = False
 
 
@@ -68,13 +63,14 @@ async def caller_of(request: web.Request) -> Caller:
     return Caller(node=node, uid=uid, user=await _user_name(uid), login=login, pid=pid)
 
 
-async def audit(request: web.Request, phrase: str, /, **fields: object) -> None:
+async def audit(request: web.Request, phrase: str = "", /, **fields: object) -> None:
     """Log `phrase: key=value ...` and the caller, in place of the request's default line.
 
-    List the phrase in docs/reference/audit-log.md. Pass no secret, environment or command-line argument.
+    The route declares the phrase: pass `phrase` only to choose among several. Pass no secret,
+    environment or command-line argument.
     """
     skip_default_line()
-    log_audit(phrase, fields | (await caller_of(request)).fields())
+    log_audit(phrase or _scope.get().phrase, fields | (await caller_of(request)).fields())
 
 
 def skip_default_line() -> None:
@@ -83,11 +79,11 @@ def skip_default_line() -> None:
         scope.logged = True
 
 
-def with_audit(local: LocalNode, path: str, handler: Handler) -> Handler:
-    """Wrap the handler of the route `path`, so that it knows its caller and is audited by default."""
+def with_audit(local: LocalNode, phrases: tuple[str, ...], handler: Handler) -> Handler:
+    """Wrap the handler of a route with `phrases`, so that it knows its caller and is audited by default."""
 
     async def audited(request: web.Request) -> web.StreamResponse:
-        scope = _Scope(local, logged=path in UNAUDITED_PATHS)
+        scope = _Scope(local, phrases[0] if phrases else SERVED, logged=not phrases)
         _scope.set(scope)  # each request has a task, and so a context, of its own
         if current_user.get() is None:  # the TLS listener has set its own
             current_caller.set(None)
@@ -104,7 +100,7 @@ def with_audit(local: LocalNode, path: str, handler: Handler) -> Handler:
         finally:
             if status is not None and not scope.logged:
                 line = {"method": request.method, "path": request.path, "status": status}
-                await audit(request, "API request served", **line)
+                await audit(request, SERVED, **line)
         return response
 
     return audited

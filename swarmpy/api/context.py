@@ -46,7 +46,6 @@ LOCKED = (
 
 T = TypeVar("T")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-Route = tuple[str, str, Handler]
 
 
 def restricted_user() -> User | None:

@@ -1,4 +1,4 @@
-"""Request routing by method and path, with an optional API version prefix.
+"""The declaration of a route, and request routing by method and path, with an optional API version prefix.
 
 aiohttp's router is not used because it tries every versioned pattern in sequence, and clients normally send a
 version.
@@ -8,17 +8,69 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
+from enum import Enum, auto
+from typing import Protocol
 from urllib.parse import unquote
 
 from aiohttp import web
 
-from swarmpy.api.context import Handler, Route, restricted_user
+from swarmpy.api.audit import SERVED
+from swarmpy.api.context import ApiContext, Handler, restricted_user
 from swarmpy.api.errors import HttpError
+from swarmpy.plan.access.roles import ADMIN, Action
 
 _VERSION = re.compile(r"v([0-9.]+)")
 _ENGINE_INSPECT = re.compile(r"(images|plugins)/.+/json|volumes/.+")
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+
+
+class Target(Enum):
+    """What a request acts on, where the user's view of the cluster state is not enough to protect it.
+
+    `CHECKS` in api/access/routes.py has the check for each.
+    """
+
+    STACK = auto()
+    VOLUME = auto()
+    IMAGE_NAME = auto()
+    IMAGE_REFERENCE = auto()
+    TASKS = auto()
+    CONTAINER = auto()
+    NEW_EXEC = auto()
+    EXEC_INSTANCE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """An endpoint: its handler, who may call it, and what the audit log says about it."""
+
+    method: str
+    path: str
+    handler: Handler
+    permission: Action = ADMIN
+    """The action that the user's role must allow."""
+    target: Target | None = None
+    """What is also checked for a user who is not an admin."""
+    _: KW_ONLY
+    audit: str | tuple[str, ...] = SERVED
+    """The phrase that the handler's call of `audit` logs, one for each of its outcomes, or UNAUDITED."""
+
+    @property
+    def phrases(self) -> tuple[str, ...]:
+        """The audit phrases, however many there are."""
+        return (self.audit,) if isinstance(self.audit, str) else self.audit
+
+
+class Handlers(Protocol):
+    """The handlers of one subject."""
+
+    def routes(self) -> list[Route]:
+        """Declare the routes."""
+
+
+HandlersFactory = Callable[[ApiContext], Handlers]
 
 
 class Request(web.Request):
@@ -37,9 +89,9 @@ class Router:
         self.all = tuple(routes)
         self._index: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
         """(method, path segments, handler) by first segment and number of segments."""
-        for method, path, handler in self.all:
-            segments = path[1:].split("/")
-            self._index[segments[0], len(segments)].append((method, segments, handler))
+        for route in self.all:
+            segments = route.path[1:].split("/")
+            self._index[segments[0], len(segments)].append((route.method, segments, route.handler))
 
     async def serve(self, request: Request) -> web.StreamResponse:
         """Dispatch the request to its handler. Raises HTTPNotFound, HTTPMethodNotAllowed or HttpError."""

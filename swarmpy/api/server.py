@@ -6,7 +6,8 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -14,51 +15,18 @@ from aiohttp import web
 
 from swarmpy.api.access.gate import with_permissions
 from swarmpy.api.audit import with_audit
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
+from swarmpy.api.handlers import HANDLERS
 from swarmpy.api.metrics.endpoint import MetricsApi
-from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
-from swarmpy.api.proxy.volumes import VolumeProxy
 from swarmpy.api.request import MAX_BODY_BYTES
-from swarmpy.api.resources.backup import BackupApi
-from swarmpy.api.resources.ca import CaApi
-from swarmpy.api.resources.canary import CanaryApi
-from swarmpy.api.resources.certificates import CertificatesApi
-from swarmpy.api.resources.cron import JobRunsApi
-from swarmpy.api.resources.disks import DisksApi
-from swarmpy.api.resources.doctor import DoctorApi
 from swarmpy.api.resources.events import EventHub, EventsApi
-from swarmpy.api.resources.extensions import ExtensionsApi
-from swarmpy.api.resources.grants import GrantsApi
-from swarmpy.api.resources.images import ImagesApi
-from swarmpy.api.resources.info import InfoApi
-from swarmpy.api.resources.logs import LogsApi
-from swarmpy.api.resources.networks import NetworksApi
-from swarmpy.api.resources.nodes import NodesApi
-from swarmpy.api.resources.notifications import NotificationsApi
-from swarmpy.api.resources.progress import ProgressApi
-from swarmpy.api.resources.rebalance import RebalanceApi
-from swarmpy.api.resources.restores import RestoresApi
-from swarmpy.api.resources.routes import RoutesApi
-from swarmpy.api.resources.secrets_configs import SecretsConfigsApi
-from swarmpy.api.resources.services import ServicesApi
-from swarmpy.api.resources.snapshots import SnapshotsApi
-from swarmpy.api.resources.summary import SummaryApi
-from swarmpy.api.resources.swarm import SwarmApi
-from swarmpy.api.resources.system import SystemApi, with_version_check
-from swarmpy.api.resources.tasks import TasksApi
-from swarmpy.api.resources.traffic import TrafficApi
-from swarmpy.api.resources.underlay import UnderlayApi
-from swarmpy.api.resources.usage import StatsApi
-from swarmpy.api.resources.volumes import VolumesApi
-from swarmpy.api.routes import Request, Router
-from swarmpy.api.stacks.handlers import StacksApi
-from swarmpy.api.stacks.releases import ReleasesApi
+from swarmpy.api.resources.system import with_version_check
+from swarmpy.api.routes import HandlersFactory, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
-from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.api.users.handlers import UsersApi
 from swarmpy.api.users.settings import Backend, ListenerSettings
 from swarmpy.api.users.supervisor import ListenerSupervisor
@@ -110,7 +78,9 @@ class ApiServer:
         listener: ListenerSettings | None = None,
         messenger: Messenger | None = None,
         volumes: Volumes | None = None,
+        handlers: Sequence[HandlersFactory] = HANDLERS,
     ) -> None:
+        self._handlers = handlers
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
         self._context = ApiContext(
@@ -209,61 +179,19 @@ class ApiServer:
 
     def _routes(self) -> list[Route]:
         context = self._context
-        handlers = (
-            SwarmApi(context),
-            BackupApi(context),
-            CaApi(context),
-            CertificatesApi(context),
-            RoutesApi(context),
-            UsersApi(context, self._listener),
-            NodesApi(context),
-            ServicesApi(context),
-            NetworksApi(context),
-            ContainerProxy(context),
-            VolumeProxy(context),
-            TasksApi(context),
-            TargetsApi(context),
-            SecretsConfigsApi(context, "secret"),
-            SecretsConfigsApi(context, "config"),
-            StacksApi(context),
-            GrantsApi(context),
-            UnderlayApi(context),
-            ReleasesApi(context),
-            ProgressApi(context),
-            JobRunsApi(context),
-            RebalanceApi(context),
-            CanaryApi(context),
-            SummaryApi(context),
-            NotificationsApi(context),
-            DoctorApi(context),
-            StatsApi(context),
-            TrafficApi(context),
-            VolumesApi(context),
-            SnapshotsApi(context),
-            RestoresApi(context),
-            ImagesApi(context),
-            DisksApi(context),
-            InfoApi(context),
-            SystemApi(context),
-            LogsApi(context),
-            ExtensionsApi(context),
-        )
-        routes = [route for handler in handlers for route in handler.routes()]
-        routes += EventsApi(self._context, self._events).routes()
-        return self._wrapped(routes)
+        handlers = [factory(context) for factory in self._handlers]
+        handlers += [UsersApi(context, self._listener), EventsApi(context, self._events)]
+        return self._wrapped([route for one in handlers for route in one.routes()])
 
     def _wrapped(self, routes: list[Route]) -> list[Route]:
-        context = self._context
-        return [
-            (method, path, with_version_check(context, with_audit(context.local, path, handler)))
-            for method, path, handler in self._authorized(routes)
-        ]
+        return [self._audited(route) for route in self._authorized(routes)]
+
+    def _audited(self, route: Route) -> Route:
+        handler = with_audit(self._context.local, route.phrases, route.handler)
+        return replace(route, handler=with_version_check(self._context, handler))
 
     def _authorized(self, routes: list[Route]) -> list[Route]:
-        return [
-            (method, path, with_permissions(self._context, method, path, handler))
-            for method, path, handler in routes
-        ]
+        return [replace(route, handler=with_permissions(self._context, route)) for route in routes]
 
 
 def _remove_stale_socket(path: Path) -> None:

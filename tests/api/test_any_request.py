@@ -47,7 +47,7 @@ class SharedServer:
             self.local, f"unix://{self.engine.path}", clock=FakeClock(), entropy=FakeEntropy()
         )
         await self.server.start(self.directory / "api.sock")
-        found = [(method, path) for method, path, _ in self.server.routes.all if path != "/events"]
+        found = [(route.method, route.path) for route in self.server.routes.all if route.path != "/events"]
         self.routes = sorted([*found, *((method, "/v{version}" + path) for method, path in found)])
 
     def fresh(self) -> FakeControl:

@@ -252,8 +252,8 @@ async def test_refused_tokens_are_all_counted_but_not_all_logged(leader: Leader)
     assert leader.lines() == ["join token refused: address=192.0.2.10 reason=other-cluster suppressed=95"]
 
 
-def test_every_phrase_of_an_api_handler_is_documented() -> None:
+def test_every_phrase_that_is_logged_directly_is_documented() -> None:
     sources = "".join(path.read_text() for path in (ROOT / "swarmpy").rglob("*.py"))
     phrases = re.findall(r'\b(?:log_)?audit(?:_\w+)?\(\s*(?:[\w.]+,\s*)?"([^"]+)"', sources)
-    assert "stack deploy started" in phrases
+    assert "permission denied" in phrases
     assert [phrase for phrase in phrases if f"`{phrase}`" not in REFERENCE] == []

@@ -1,4 +1,4 @@
-"""The wrapper that applies a route's rule, and logs the requests that are denied."""
+"""The wrapper that enforces a route's permission, and logs the requests that are denied."""
 
 from __future__ import annotations
 
@@ -6,21 +6,22 @@ from aiohttp import web
 
 from swarmpy.api.context import ApiContext, Handler, restricted_user
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.ports.audit import current_caller, log_audit
 
 
-def with_permissions(context: ApiContext, method: str, path: str, handler: Handler) -> Handler:
-    """Wrap the handler of a route. The rules are imported at the first request that they apply to."""
+def with_permissions(context: ApiContext, route: Route) -> Handler:
+    """Wrap the handler of a route. The checks are imported at the first request that they apply to."""
 
     async def authorized(request: web.Request) -> web.StreamResponse:
         if (user := restricted_user()) is None:
-            return await handler(request)
+            return await route.handler(request)
         from swarmpy.api.access.routes import authorize
 
         try:
-            await authorize(context, request, (method, path), user)
-            response = await handler(request)
+            await authorize(context, request, route, user)
+            response = await route.handler(request)
         except (HttpError, PermissionDenied) as error:
             if isinstance(error, PermissionDenied) or error.status == 403:
                 _log_denial(request)

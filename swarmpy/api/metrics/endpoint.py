@@ -9,10 +9,12 @@ from typing import cast
 
 from aiohttp import web
 
-from swarmpy.api.context import Route, restricted_user
+from swarmpy.api.context import restricted_user
 from swarmpy.api.errors import ClientErrorLogAdapter, log
+from swarmpy.api.routes import Route
 from swarmpy.model.objects import User
 from swarmpy.model.streams.traffic import Versions
+from swarmpy.plan.access.roles import READ
 from swarmpy.ports import LocalNode, NodeView
 from swarmpy.ports.metrics import NodeMetrics
 
@@ -31,8 +33,8 @@ class MetricsApi:
         self._lock = asyncio.Lock()
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", PATH, self.scrape)]
+        """Declare the routes."""
+        return [Route("GET", PATH, self.scrape, READ)]
 
     async def scrape(self, _request: web.BaseRequest) -> web.Response:
         """Render the metrics in a thread, one scrape at a time, so that heartbeats are not delayed."""

@@ -17,14 +17,17 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.audit import UNAUDITED
+from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.engine_client import EngineResponse
 from swarmpy.api.errors import HttpError, error_text
 from swarmpy.api.proxy import endpoints
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Attachment, StandaloneContainer
+from swarmpy.plan.access.roles import READ_VALUES
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import AttachRequest
@@ -41,13 +44,13 @@ class ContainerProxy:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/containers/create", self.create),
-            ("GET", "/containers/json", self.list),
-            ("GET", "/containers/{id}/json", self.inspect),
-            ("POST", "/networks/{id}/connect", self.connect),
-            ("POST", "/networks/{id}/disconnect", self.disconnect),
+            Route("POST", "/containers/create", self.create, audit=UNAUDITED),
+            Route("GET", "/containers/json", self.list),
+            Route("GET", "/containers/{id}/json", self.inspect, READ_VALUES),
+            Route("POST", "/networks/{id}/connect", self.connect, audit=UNAUDITED),
+            Route("POST", "/networks/{id}/disconnect", self.disconnect, audit=UNAUDITED),
         ]
 
     # ------------------------------------------------------------ handlers

@@ -15,10 +15,11 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from swarmpy.api import filters, render
-from swarmpy.api.context import ApiContext, Route, api_version, parse_version, shielded
+from swarmpy.api.context import ApiContext, api_version, parse_version, shielded
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
+from swarmpy.api.routes import Route
 from swarmpy.api.volumes.operations import check_deletion
 from swarmpy.model.commands import ForgetVolume
 from swarmpy.model.errors import ClusterError
@@ -88,8 +89,8 @@ class VolumeProxy:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("DELETE", "/volumes/{id}", self.remove), ("POST", "/volumes/prune", self.prune)]
+        """Declare the routes."""
+        return [Route("DELETE", "/volumes/{id}", self.remove), Route("POST", "/volumes/prune", self.prune)]
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /volumes/{id}."""

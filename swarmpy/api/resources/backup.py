@@ -13,8 +13,9 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET, SERVICE
 from swarmpy.model.lifecycle import NodeState
@@ -36,6 +37,10 @@ ALREADY_MEMBER = (
     "To only check the backup, use --dry-run."
 )
 
+RESTORED = "cluster restored"
+VERIFIED = "backup verified"
+"""The audit phrases of a restore, and of one that only reads the backup."""
+
 
 class _ReconnectBody(msgspec.Struct, frozen=True, rename="pascal"):
     address: str = ""
@@ -50,11 +55,11 @@ class BackupApi:
         self._lock = asyncio.Lock()
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/swarmpy/v1/backup", self.backup),
-            ("POST", "/swarmpy/v1/restore", self.restore),
-            ("POST", "/swarmpy/v1/reconnect", self.reconnect),
+            Route("POST", "/swarmpy/v1/backup", self.backup, audit="backup taken"),
+            Route("POST", "/swarmpy/v1/restore", self.restore, audit=(RESTORED, VERIFIED)),
+            Route("POST", "/swarmpy/v1/reconnect", self.reconnect, audit="node reconnected"),
         ]
 
     async def backup(self, request: web.Request) -> web.StreamResponse:
@@ -68,7 +73,7 @@ class BackupApi:
         require_cluster(state)
         now, salt = self._context.clock.now(), self._context.entropy.token(SALT_BYTES)
         data = await shielded(self._in_thread(lambda: backup_file.write(state, now, passphrase, salt)))
-        await audit(request, "backup taken", index=state.version, bytes=len(data))
+        await audit(request, index=state.version, bytes=len(data))
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
         response.content_length = len(data)
         await response.prepare(request)
@@ -89,7 +94,7 @@ class BackupApi:
             raise HttpError(400, str(error)) from None
         if dry_run:
             cluster = require_cluster(opened.state).id
-            await audit(request, "backup verified", cluster=cluster, index=opened.state.version)
+            await audit(request, VERIFIED, cluster=cluster, index=opened.state.version)
             return render.json_response({"backup": summary(opened), "manager": None})
         with plain_errors():
             manager = await become_manager(self._context, request, opened.state, grace)
@@ -103,7 +108,7 @@ class BackupApi:
             raise HttpError(400, "a manager's address is required: give it as HOST:PORT")
         with plain_errors():
             await shielded(self._context.local.reconnect(params.address, force=params.force))
-        await audit(request, "node reconnected", manager=params.address)
+        await audit(request, manager=params.address)
         managers = self._context.local.view().managers
         return render.json_response({"managers": [{"id": key, "address": at} for key, at in managers]})
 
@@ -130,7 +135,7 @@ async def become_manager(
         force=body.strict_flag(request, "force"),
     )
     node_id, address = await shielded(context.local.restore(restore_request))
-    await audit(request, "cluster restored", cluster=cluster.id, index=state.version)
+    await audit(request, RESTORED, cluster=cluster.id, index=state.version)
     manager = {"id": node_id, "address": address, "grace_period": grace // SECOND}
     if cluster.active_unlock_key:
         manager["unlock_key"] = cluster.active_unlock_key

@@ -9,8 +9,9 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.model.objects import Cluster, RootRotation
 from swarmpy.model.specs.base import UInt64
 from swarmpy.model.specs.defaults import CA_SECRET_FIELDS
@@ -102,8 +103,8 @@ class CaApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/ca", self.status)]
+        """Declare the routes."""
+        return [Route("GET", "/swarmpy/v1/ca", self.status)]
 
     async def status(self, _request: web.Request) -> web.Response:
         """Report the root certificate, and the rotation in progress if there is one."""

@@ -7,10 +7,12 @@ from functools import partial
 from aiohttp import web
 
 from swarmpy.api import lookup, render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route, Target
 from swarmpy.model.commands import ControlUpdate, UpdateAction
 from swarmpy.model.objects import Service
+from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases.history import stack_of
 
 
@@ -21,14 +23,30 @@ class CanaryApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/swarmpy/v1/services/{id}/promote", partial(self.control_service, "promote")),
-            ("POST", "/swarmpy/v1/services/{id}/abort", partial(self.control_service, "abort")),
-            ("POST", "/swarmpy/v1/services/{id}/pause", partial(self.control_service, "pause")),
-            ("POST", "/swarmpy/v1/services/{id}/resume", partial(self.control_service, "resume")),
-            ("POST", "/swarmpy/v1/stacks/{name}/promote", partial(self.control_stack, "promote")),
-            ("POST", "/swarmpy/v1/stacks/{name}/abort", partial(self.control_stack, "abort")),
+            Route(
+                "POST", "/swarmpy/v1/services/{id}/promote", partial(self.control_service, "promote"), DEPLOY
+            ),
+            Route("POST", "/swarmpy/v1/services/{id}/abort", partial(self.control_service, "abort"), DEPLOY),
+            Route("POST", "/swarmpy/v1/services/{id}/pause", partial(self.control_service, "pause"), DEPLOY),
+            Route(
+                "POST", "/swarmpy/v1/services/{id}/resume", partial(self.control_service, "resume"), DEPLOY
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/promote",
+                partial(self.control_stack, "promote"),
+                DEPLOY,
+                Target.STACK,
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/abort",
+                partial(self.control_stack, "abort"),
+                DEPLOY,
+                Target.STACK,
+            ),
         ]
 
     async def control_service(self, action: UpdateAction, request: web.Request) -> web.Response:

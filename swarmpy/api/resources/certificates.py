@@ -7,11 +7,13 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.model.acme import DEFAULT_DIRECTORY
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.objects import AcmeAccount
+from swarmpy.plan.access.roles import READ
 
 
 class _Settings(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True, forbid_unknown_fields=True):
@@ -32,11 +34,11 @@ class CertificatesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/acme", self.inspect),
-            ("POST", "/swarmpy/v1/acme", self.update),
-            ("GET", "/swarmpy/v1/internal-ca", self.internal_ca),
+            Route("GET", "/swarmpy/v1/acme", self.inspect),
+            Route("POST", "/swarmpy/v1/acme", self.update),
+            Route("GET", "/swarmpy/v1/internal-ca", self.internal_ca, READ),
         ]
 
     async def inspect(self, _request: web.Request) -> web.Response:

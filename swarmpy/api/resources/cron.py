@@ -6,10 +6,12 @@ from aiohttp import web
 
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import RunJob
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import JobRun, Task
+from swarmpy.plan.access.roles import DEPLOY, READ
 
 
 class JobRunsApi:
@@ -19,10 +21,10 @@ class JobRunsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/swarmpy/v1/services/{id}/run", self.run),
-            ("GET", "/swarmpy/v1/services/{id}/runs", self.runs),
+            Route("POST", "/swarmpy/v1/services/{id}/run", self.run, DEPLOY),
+            Route("GET", "/swarmpy/v1/services/{id}/runs", self.runs, READ),
         ]
 
     async def run(self, request: web.Request) -> web.Response:

@@ -10,12 +10,14 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, shielded
+from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import PruneImages
 from swarmpy.model.objects import Image, Node
 from swarmpy.model.streams.disks import NodeUsage, PruneParams
 from swarmpy.plan import images
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.disks import needs, settings
 from swarmpy.ports import EngineError
 from swarmpy.state.snapshot import ClusterState
@@ -40,12 +42,12 @@ class DisksApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/system/usage", self.usage),
-            ("GET", "/swarmpy/v1/system/df", self.df),
-            ("POST", "/swarmpy/v1/system/prune", self.prune),
-            ("POST", "/swarmpy/v1/system/builds", self.record_build),
+            Route("GET", "/swarmpy/v1/system/usage", self.usage, READ),
+            Route("GET", "/swarmpy/v1/system/df", self.df),
+            Route("POST", "/swarmpy/v1/system/prune", self.prune, audit="system prune started"),
+            Route("POST", "/swarmpy/v1/system/builds", self.record_build),
         ]
 
     async def usage(self, _request: web.Request) -> web.Response:
@@ -71,7 +73,7 @@ class DisksApi:
             skip_default_line()
             return await self._prune(dry_run=True)
         self._context.control()
-        await audit(request, "system prune started")
+        await audit(request)
         return await self._prune(dry_run=False)
 
     async def _prune(self, *, dry_run: bool) -> web.Response:

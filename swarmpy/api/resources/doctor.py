@@ -7,7 +7,8 @@ import asyncio
 from aiohttp import web
 
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
+from swarmpy.api.routes import Route
 
 
 class DoctorApi:
@@ -17,8 +18,8 @@ class DoctorApi:
         self._context, self._lock = context, asyncio.Lock()
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/doctor", self.report)]
+        """Declare the routes."""
+        return [Route("GET", "/swarmpy/v1/doctor", self.report)]
 
     async def report(self, request: web.Request) -> web.Response:
         """Return the report. With ?without=NODE,NODE it is only about the loss of those nodes."""

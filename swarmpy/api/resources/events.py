@@ -19,15 +19,17 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.api import filters
-from swarmpy.api.context import ApiContext, Route, restricted_user
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, log
 from swarmpy.api.request import strict_flag
 from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import NODE, REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Network, Node, Object, Service, StoredFile
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.canary.notes import canary_events, is_only_progress
 from swarmpy.plan.cron.notes import run_events
@@ -312,8 +314,8 @@ class EventsApi:
         self._hub = hub
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/events", self.events)]
+        """Declare the routes."""
+        return [Route("GET", "/events", self.events, READ)]
 
     async def events(self, request: web.Request) -> web.StreamResponse:
         """GET /events. `since` replays past events and `until` ends the stream."""

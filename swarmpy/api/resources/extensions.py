@@ -10,12 +10,14 @@ from aiohttp import web
 from swarmpy import __version__
 from swarmpy.api import lookup, render, render_networks
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.network.diagnostics import KIND_ORDER
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion
@@ -33,14 +35,14 @@ class ExtensionsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/status", self.status),
-            ("GET", "/swarmpy/v1/explain", self.explain),
-            ("GET", "/swarmpy/v1/services/{id}/progress", self.progress),
-            ("POST", "/swarmpy/v1/address-pools", self.add_pools),
-            ("GET", "/swarmpy/v1/net/doctor", self.diagnose),
-            ("GET", "/swarmpy/v1/net/peers", self.peers),
+            Route("GET", "/swarmpy/v1/status", self.status, READ),
+            Route("GET", "/swarmpy/v1/explain", self.explain, READ),
+            Route("GET", "/swarmpy/v1/services/{id}/progress", self.progress, READ),
+            Route("POST", "/swarmpy/v1/address-pools", self.add_pools),
+            Route("GET", "/swarmpy/v1/net/doctor", self.diagnose),
+            Route("GET", "/swarmpy/v1/net/peers", self.peers),
         ]
 
     async def status(self, _request: web.Request) -> web.Response:

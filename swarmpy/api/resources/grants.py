@@ -7,10 +7,11 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import UpdateGrants
-from swarmpy.plan.access.roles import actions_of
+from swarmpy.plan.access.roles import READ, actions_of
 from swarmpy.ports.audit import current_user
 
 
@@ -26,11 +27,11 @@ class GrantsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/grants", self.list_grants),
-            ("POST", "/swarmpy/v1/stacks/{name}/grants", self.update),
-            ("GET", "/swarmpy/v1/permissions", self.permissions),
+            Route("GET", "/swarmpy/v1/grants", self.list_grants, READ),
+            Route("POST", "/swarmpy/v1/stacks/{name}/grants", self.update),
+            Route("GET", "/swarmpy/v1/permissions", self.permissions, READ),
         ]
 
     async def list_grants(self, _request: web.Request) -> web.Response:

@@ -13,18 +13,21 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route, restricted_user
+from swarmpy.api.audit import UNAUDITED
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.images import inventory
 from swarmpy.api.images.push import Emit, Push
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.request import strict_flag
+from swarmpy.api.routes import Route, Target
 from swarmpy.model import platforms
 from swarmpy.model.commands import PruneImages, UntagImage
 from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node, Variant
 from swarmpy.plan import features, images
+from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.admission.images import checked_name
 from swarmpy.ports.images import ImagePorts
 
@@ -43,15 +46,23 @@ class ImagesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/distribution/{name}/json", self.resolve),
-            ("GET", "/swarmpy/v1/images", self.list_images),
-            ("POST", "/swarmpy/v1/images/push", self.push),
-            ("POST", "/swarmpy/v1/images/missing", self.missing_layers),
-            ("POST", "/swarmpy/v1/images/upload", self.upload),
-            ("POST", "/swarmpy/v1/images/untag", self.untag),
-            ("POST", "/swarmpy/v1/images/prune", self.prune),
+            Route("GET", "/distribution/{name}/json", self.resolve, DEPLOY, Target.IMAGE_REFERENCE),
+            Route("GET", "/swarmpy/v1/images", self.list_images, READ),
+            # For admins only, because it takes any image from the manager's Engine.
+            Route("POST", "/swarmpy/v1/images/push", self.push),
+            Route(
+                "POST",
+                "/swarmpy/v1/images/missing",
+                self.missing_layers,
+                DEPLOY,
+                Target.IMAGE_NAME,
+                audit=UNAUDITED,
+            ),
+            Route("POST", "/swarmpy/v1/images/upload", self.upload, DEPLOY, Target.IMAGE_NAME),
+            Route("POST", "/swarmpy/v1/images/untag", self.untag, DEPLOY, Target.IMAGE_NAME),
+            Route("POST", "/swarmpy/v1/images/prune", self.prune),
         ]
 
     async def resolve(self, request: web.Request) -> web.Response:

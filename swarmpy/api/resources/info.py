@@ -9,11 +9,13 @@ from aiohttp import web
 
 from swarmpy import __version__
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route, restricted_user
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import ClusterError
+from swarmpy.plan.access.roles import READ
 
 TWO_MANAGERS_WARNING = (
     "WARNING: Running Swarm in a two-manager configuration. This configuration provides\n"
@@ -36,8 +38,8 @@ class InfoApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/info", self.info), ("GET", "/version", self.version)]
+        """Declare the routes."""
+        return [Route("GET", "/info", self.info, READ), Route("GET", "/version", self.version, READ)]
 
     async def version(self, request: web.Request) -> web.Response:
         """GET /version, for the clients whose other requests are not tunnelled to the Engine."""

@@ -17,14 +17,16 @@ from aiohttp import web
 
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route, api_version
+from swarmpy.api.context import ApiContext, api_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.resources.events import parse_time_filter
+from swarmpy.api.routes import Route, Target
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.syntax.timestamps import parse_timestamp
+from swarmpy.plan.access.roles import LOGS
 from swarmpy.plan.stack.model import owned
 from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.snapshot import ClusterState
@@ -51,11 +53,11 @@ class LogsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/services/{id}/logs", self.service_logs),
-            ("GET", "/tasks/{id}/logs", self.task_logs),
-            ("GET", "/swarmpy/v1/stacks/{name}/logs", self.stack_logs),
+            Route("GET", "/services/{id}/logs", self.service_logs, LOGS),
+            Route("GET", "/tasks/{id}/logs", self.task_logs, LOGS),
+            Route("GET", "/swarmpy/v1/stacks/{name}/logs", self.stack_logs, LOGS, Target.STACK),
         ]
 
     async def service_logs(self, request: web.Request) -> web.StreamResponse:

@@ -17,18 +17,20 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
 from swarmpy.api import request as body
-from swarmpy.api.context import NO_SWARM, ApiContext, Route, api_version, restricted_user
+from swarmpy.api.context import NO_SWARM, ApiContext, api_version, restricted_user
 from swarmpy.api.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.resources.local_networks import local_network_error
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Network
 from swarmpy.model.specs import NetworkSpec, compact_json, network_view, normalize_keys
+from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_stopping_tasks, without_removed
 from swarmpy.plan.admission.network import create as create_network
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
@@ -54,13 +56,13 @@ class NetworksApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/networks", self.list),
-            ("POST", "/networks/create", self.create),
-            ("GET", "/networks/{id}", self.inspect),
-            ("DELETE", "/networks/{id}", self.remove),
-            ("POST", "/networks/prune", self.prune),
+            Route("GET", "/networks", self.list, READ),
+            Route("POST", "/networks/create", self.create, DEPLOY),
+            Route("GET", "/networks/{id}", self.inspect, READ),
+            Route("DELETE", "/networks/{id}", self.remove, DEPLOY),
+            Route("POST", "/networks/prune", self.prune),
         ]
 
     # ------------------------------------------------------------ handlers

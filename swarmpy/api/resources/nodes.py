@@ -8,11 +8,13 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
@@ -26,13 +28,13 @@ class NodesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/nodes", self.list),
-            ("GET", "/nodes/{id}", self.inspect),
-            ("POST", "/nodes/{id}/update", self.update),
-            ("DELETE", "/nodes/{id}", self.remove),
-            ("GET", "/swarmpy/v1/nodes/{id}/progress", self.progress),
+            Route("GET", "/nodes", self.list, READ),
+            Route("GET", "/nodes/{id}", self.inspect, READ),
+            Route("POST", "/nodes/{id}/update", self.update),
+            Route("DELETE", "/nodes/{id}", self.remove),
+            Route("GET", "/swarmpy/v1/nodes/{id}/progress", self.progress),
         ]
 
     async def list(self, request: web.Request) -> web.Response:

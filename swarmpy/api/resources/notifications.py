@@ -7,9 +7,10 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.lookup import find
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import AddReceiver, RemoveReceiver
 from swarmpy.model.kinds import RECEIVER
 from swarmpy.model.objects import Receiver
@@ -30,12 +31,12 @@ class NotificationsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/receivers", self.list_all),
-            ("POST", "/swarmpy/v1/receivers", self.add),
-            ("DELETE", "/swarmpy/v1/receivers/{id}", self.remove),
-            ("POST", "/swarmpy/v1/receivers/{id}/test", self.test),
+            Route("GET", "/swarmpy/v1/receivers", self.list_all),
+            Route("POST", "/swarmpy/v1/receivers", self.add),
+            Route("DELETE", "/swarmpy/v1/receivers/{id}", self.remove),
+            Route("POST", "/swarmpy/v1/receivers/{id}/test", self.test),
         ]
 
     async def list_all(self, _request: web.Request) -> web.Response:

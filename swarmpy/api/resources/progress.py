@@ -7,10 +7,13 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.audit import UNAUDITED
+from swarmpy.api.context import ApiContext
 from swarmpy.api.render_canary import canary_status
+from swarmpy.api.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
@@ -39,8 +42,8 @@ class ProgressApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("POST", "/swarmpy/v1/progress", self.progress)]
+        """Declare the routes."""
+        return [Route("POST", "/swarmpy/v1/progress", self.progress, READ, audit=UNAUDITED)]
 
     async def progress(self, request: web.Request) -> web.Response:
         """Report progress for {"Services": [ID, ...]}. Unknown services are omitted."""

@@ -9,10 +9,12 @@ from aiohttp import web
 
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
 from swarmpy.api.volumes import image_volumes
 from swarmpy.model.objects import RebalanceMove
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.rebalance import planner
 from swarmpy.plan.rebalance.progress import is_running, move_states
 from swarmpy.plan.volumes.mounts import node_name
@@ -32,10 +34,10 @@ class RebalanceApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/swarmpy/v1/rebalance", self.rebalance),
-            ("GET", "/swarmpy/v1/services/{id}/rebalance", self.progress),
+            Route("POST", "/swarmpy/v1/rebalance", self.rebalance),
+            Route("GET", "/swarmpy/v1/services/{id}/rebalance", self.progress, READ),
         ]
 
     async def rebalance(self, request: web.Request) -> web.Response:

@@ -11,10 +11,11 @@ from aiohttp import web
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources import backup
 from swarmpy.api.resources.volumes import EVENTS, Output, check_name, natural_number
+from swarmpy.api.routes import Route
 from swarmpy.api.snapshots.repository import parse_repository
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
@@ -42,12 +43,24 @@ class RestoresApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/restores", self.list_restores),
-            ("POST", "/swarmpy/v1/volumes/{id}/restore", self.restore_volume),
-            ("DELETE", "/swarmpy/v1/volumes/{id}/restore", self.cancel),
-            ("POST", "/swarmpy/v1/restore/snapshot", self.restore_cluster),
+            Route("GET", "/swarmpy/v1/restores", self.list_restores),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/restore",
+                self.restore_volume,
+                audit="volume restore started",
+            ),
+            Route(
+                "DELETE", "/swarmpy/v1/volumes/{id}/restore", self.cancel, audit="volume restore cancelled"
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/restore/snapshot",
+                self.restore_cluster,
+                audit=(backup.RESTORED, backup.VERIFIED),
+            ),
         ]
 
     async def list_restores(self, _request: web.Request) -> web.Response:
@@ -78,7 +91,7 @@ class RestoresApi:
             for warning in _warnings(manifest, entry, command, chosen=bool(query.get("from"))):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
-            await audit(request, "volume restore started", **fields)
+            await audit(request, **fields)
             await run_request(control, command, output.emit)
         return output.response
 
@@ -87,7 +100,7 @@ class RestoresApi:
         name = request.match_info["id"]
         with plain_errors():
             await self._context.submit(CancelRestore(name=name, node=request.query.get("from", "")))
-        await audit(request, "volume restore cancelled", volume=name)
+        await audit(request, volume=name)
         return web.Response()
 
     async def restore_cluster(self, request: web.Request) -> web.StreamResponse:
@@ -119,7 +132,7 @@ class RestoresApi:
                 if entry not in recovery.skipped and (caveat := sources.caveat(entry)):
                     await output.emit({"warning": caveat})
             if dry_run:
-                await audit(request, "backup verified", cluster=manifest.cluster_id, snapshot=manifest.id)
+                await audit(request, backup.VERIFIED, cluster=manifest.cluster_id, snapshot=manifest.id)
             else:
                 with (store := self._store()).hold():  # until the state that refers to the blobs is in use
                     await self._load_images(repository, manifest.cluster, recovery.state, store, output.emit)

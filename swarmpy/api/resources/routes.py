@@ -5,7 +5,9 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
+from swarmpy.api.routes import Route
+from swarmpy.plan.access.roles import LOGS, READ
 
 
 class RoutesApi:
@@ -15,10 +17,10 @@ class RoutesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/routes", self.list_routes),
-            ("GET", "/swarmpy/v1/routes/logs", self.logs),
+            Route("GET", "/swarmpy/v1/routes", self.list_routes, READ),
+            Route("GET", "/swarmpy/v1/routes/logs", self.logs, LOGS),
         ]
 
     async def logs(self, request: web.Request) -> web.StreamResponse:

@@ -10,12 +10,14 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import CreateFile, RemoveFile, ReviseFile, UpdateFile
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import StoredFile
 from swarmpy.model.specs import FileSpec, compact_json, convert_spec, normalize_keys, parse_spec
+from swarmpy.plan.access.roles import DEPLOY, READ
 
 _FILTERS = ("id", "label", "name", "names")
 
@@ -40,15 +42,15 @@ class SecretsConfigsApi:
         self._context, self._name, self._kind = context, kind, REGISTRY[kind]
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         base = f"/{self._kind.table}"
         return [
-            ("GET", base, self.list),
-            ("POST", f"{base}/create", self.create),
-            ("GET", f"{base}/{{id}}", self.inspect),
-            ("DELETE", f"{base}/{{id}}", self.remove),
-            ("POST", f"{base}/{{id}}/update", self.update),
-            ("POST", f"/swarmpy/v1{base}/{{id}}/revisions", self.revise),
+            Route("GET", base, self.list, READ),
+            Route("POST", f"{base}/create", self.create, DEPLOY),
+            Route("GET", f"{base}/{{id}}", self.inspect, READ),
+            Route("DELETE", f"{base}/{{id}}", self.remove, DEPLOY),
+            Route("POST", f"{base}/{{id}}/update", self.update, DEPLOY),
+            Route("POST", f"/swarmpy/v1{base}/{{id}}/revisions", self.revise, DEPLOY),
         ]
 
     async def list(self, request: web.Request) -> web.Response:

@@ -6,12 +6,14 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, name_generator, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
+from swarmpy.api.routes import Route
 from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
+from swarmpy.plan.access.roles import DEPLOY, READ
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 
@@ -23,14 +25,14 @@ class ServicesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/services", self.list),
-            ("POST", "/services/create", self.create),
-            ("GET", "/services/{id}", self.inspect),
-            ("POST", "/services/{id}/update", self.update),
-            ("DELETE", "/services/{id}", self.remove),
-            ("POST", "/swarmpy/v1/services/{id}/restart", self.restart),
+            Route("GET", "/services", self.list, READ),
+            Route("POST", "/services/create", self.create, DEPLOY),
+            Route("GET", "/services/{id}", self.inspect, READ),
+            Route("POST", "/services/{id}/update", self.update, DEPLOY),
+            Route("DELETE", "/services/{id}", self.remove, DEPLOY),
+            Route("POST", "/swarmpy/v1/services/{id}/restart", self.restart, DEPLOY),
         ]
 
     async def list(self, request: web.Request) -> web.Response:

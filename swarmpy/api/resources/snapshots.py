@@ -7,8 +7,9 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot
 
@@ -20,14 +21,14 @@ class SnapshotsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/snapshots", self.list_snapshots),
-            ("POST", "/swarmpy/v1/snapshots", self.create),
-            ("GET", "/swarmpy/v1/snapshots/{id}", self.inspect),
-            ("GET", "/swarmpy/v1/snapshot-settings", self.settings),
-            ("POST", "/swarmpy/v1/snapshot-settings", self.configure),
-            ("DELETE", "/swarmpy/v1/snapshot-settings", self.disable),
+            Route("GET", "/swarmpy/v1/snapshots", self.list_snapshots),
+            Route("POST", "/swarmpy/v1/snapshots", self.create, audit="snapshot requested"),
+            Route("GET", "/swarmpy/v1/snapshots/{id}", self.inspect),
+            Route("GET", "/swarmpy/v1/snapshot-settings", self.settings),
+            Route("POST", "/swarmpy/v1/snapshot-settings", self.configure),
+            Route("DELETE", "/swarmpy/v1/snapshot-settings", self.disable),
         ]
 
     async def settings(self, _request: web.Request) -> web.Response:
@@ -59,7 +60,7 @@ class SnapshotsApi:
         with plain_errors():
             command = StartSnapshot(request_id=self._context.request_id(request), snapshot=snapshot)
             result = await self._context.submit(command)
-        await audit(request, "snapshot requested", id=result.id, verify=verify)
+        await audit(request, id=result.id, verify=verify)
         return render.json_response({"id": result.id}, 202)
 
     async def inspect(self, request: web.Request) -> web.Response:

@@ -10,8 +10,10 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import ClusterError
+from swarmpy.plan.access.roles import READ
 from swarmpy.ports import ControlPlane
 
 if TYPE_CHECKING:
@@ -35,8 +37,8 @@ class SummaryApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/summary", self.summary)]
+        """Declare the routes."""
+        return [Route("GET", "/swarmpy/v1/summary", self.summary, READ)]
 
     async def summary(self, request: web.Request) -> web.StreamResponse:
         """Return all rows. With ?watch=true, go on to stream the changes while this node is a manager."""

@@ -8,9 +8,10 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, Route, shielded
+from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.ca import prepare_rotation, take_request
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster
@@ -67,15 +68,15 @@ class SwarmApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarm", self.inspect),
-            ("POST", "/swarm/init", self.init),
-            ("POST", "/swarm/join", self.join),
-            ("POST", "/swarm/leave", self.leave),
-            ("POST", "/swarm/update", self.update),
-            ("GET", "/swarm/unlockkey", self.unlock_key),
-            ("POST", "/swarm/unlock", self.unlock),
+            Route("GET", "/swarm", self.inspect),
+            Route("POST", "/swarm/init", self.init),
+            Route("POST", "/swarm/join", self.join),
+            Route("POST", "/swarm/leave", self.leave),
+            Route("POST", "/swarm/update", self.update),
+            Route("GET", "/swarm/unlockkey", self.unlock_key),
+            Route("POST", "/swarm/unlock", self.unlock, audit="manager unlocked"),
         ]
 
     async def inspect(self, _request: web.Request) -> web.Response:
@@ -216,7 +217,7 @@ class SwarmApi:
             raise HttpError(409, NOT_LOCKED)
         with plain_errors(PermissionDenied=401, FailedPrecondition=409):
             await shielded(self._context.local.unlock(params.unlock_key))
-        await audit(request, "manager unlocked")
+        await audit(request)
         return web.Response()
 
     def _require_inactive(self) -> None:

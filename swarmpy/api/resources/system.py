@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from swarmpy.api.context import ApiContext, Handler, Route, api_version, parse_version
+from swarmpy.api.context import ApiContext, Handler, api_version, parse_version
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
+from swarmpy.api.routes import Route
+from swarmpy.plan.access.roles import READ
 
 MAX_API_VERSION = "1.54"
 """Cluster endpoints accept versions up to this one even on an older Engine, whose version a new client may no
@@ -25,8 +27,8 @@ class SystemApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/_ping", self.ping), ("HEAD", "/_ping", self.ping)]
+        """Declare the routes."""
+        return [Route("GET", "/_ping", self.ping, READ), Route("HEAD", "/_ping", self.ping, READ)]
 
     async def ping(self, request: web.Request) -> web.Response:
         """Report liveness and the API version. Succeeds while the Engine is down, as cluster endpoints still

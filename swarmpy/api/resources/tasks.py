@@ -7,9 +7,11 @@ from collections.abc import Iterable
 from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
+from swarmpy.api.routes import Route
 from swarmpy.model.lifecycle import STATE_BY_NAME
 from swarmpy.model.objects import Task
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.snapshot import ClusterState
@@ -24,8 +26,8 @@ class TasksApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/tasks", self.list), ("GET", "/tasks/{id}", self.inspect)]
+        """Declare the routes."""
+        return [Route("GET", "/tasks", self.list, READ), Route("GET", "/tasks/{id}", self.inspect, READ)]
 
     async def list(self, request: web.Request) -> web.Response:
         """GET /tasks. Service and node filters accept names; an unknown one is a 404, as in Docker."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.traffic import Counts, Traffic, Versions
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.lookup import references
 
 
@@ -19,8 +21,8 @@ class TrafficApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/traffic", self.traffic)]
+        """Declare the routes."""
+        return [Route("GET", "/swarmpy/v1/traffic", self.traffic, READ)]
 
     async def traffic(self, request: web.Request) -> web.Response:
         """Report on each ?service=, or on all services. Those without routes are left out."""

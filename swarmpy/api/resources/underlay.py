@@ -6,8 +6,9 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.commands import RotateTunnelKeys, UpdateUnderlay
 from swarmpy.model.lifecycle import MESSAGE_LEFT
 from swarmpy.model.network.tunnels import Tunnel, UnderlaySpec
@@ -22,11 +23,11 @@ class UnderlayApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/underlay", self.inspect),
-            ("POST", "/swarmpy/v1/underlay", self.update),
-            ("POST", "/swarmpy/v1/underlay/rotate-keys", self.rotate_keys),
+            Route("GET", "/swarmpy/v1/underlay", self.inspect),
+            Route("POST", "/swarmpy/v1/underlay", self.update),
+            Route("POST", "/swarmpy/v1/underlay/rotate-keys", self.rotate_keys),
         ]
 
     async def inspect(self, _request: web.Request) -> web.Response:

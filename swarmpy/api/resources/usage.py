@@ -5,12 +5,14 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmpy.api import render
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.model.errors import NotFound
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.streams.usage import Sample
+from swarmpy.plan.access.roles import READ
 from swarmpy.plan.lookup import references, task_targets
 from swarmpy.state.snapshot import ClusterState
 
@@ -22,8 +24,8 @@ class StatsApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
-        return [("GET", "/swarmpy/v1/stats", self.stats)]
+        """Declare the routes."""
+        return [Route("GET", "/swarmpy/v1/stats", self.stats, READ)]
 
     async def stats(self, request: web.Request) -> web.Response:
         """Sample the running tasks of each ?service=, which may also name one task, or of all services."""

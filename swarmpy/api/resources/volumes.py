@@ -13,9 +13,10 @@ from aiohttp import web
 
 from swarmpy.api import lookup, render
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext, Route, restricted_user
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
+from swarmpy.api.routes import Route, Target
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit, VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
@@ -23,6 +24,7 @@ from swarmpy.model.commands import CancelMove, ForgetVolume
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.objects import Node, Volume
 from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.notes import describe_move
@@ -32,6 +34,9 @@ TAR, EVENTS = "application/x-tar", "application/x-ndjson"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 _ARCHIVE_FRAME, _EVENT_FRAME = 1, 2
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
+REMOVED = "volume removed"
+FORGOTTEN = "volume forgotten"
+"""The audit phrases of a removal, and of one that drops only the record of a volume."""
 
 
 class Output:
@@ -75,16 +80,58 @@ class VolumesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/volumes", self.list_volumes),
-            ("DELETE", "/swarmpy/v1/volumes/{id}", self.remove),
-            ("POST", "/swarmpy/v1/volumes/{id}/move", self.move),
-            ("DELETE", "/swarmpy/v1/volumes/{id}/move", self.cancel_move),
-            ("POST", "/swarmpy/v1/volumes/{id}/use", self.use),
-            ("POST", "/swarmpy/v1/volumes/{id}/export", self.export),
-            ("POST", "/swarmpy/v1/volumes/{id}/import", self.import_),
-            ("POST", "/swarmpy/v1/nodes/{id}/move-volumes", self.move_all),
+            Route("GET", "/swarmpy/v1/volumes", self.list_volumes, READ),
+            Route(
+                "DELETE",
+                "/swarmpy/v1/volumes/{id}",
+                self.remove,
+                DEPLOY,
+                Target.VOLUME,
+                audit=(REMOVED, FORGOTTEN),
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/move",
+                self.move,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume move started",
+            ),
+            Route(
+                "DELETE",
+                "/swarmpy/v1/volumes/{id}/move",
+                self.cancel_move,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume move cancelled",
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/use",
+                self.use,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume copy chosen",
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/export",
+                self.export,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume export started",
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/import",
+                self.import_,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume import started",
+            ),
+            Route("POST", "/swarmpy/v1/nodes/{id}/move-volumes", self.move_all, audit="volume moves started"),
         ]
 
     async def list_volumes(self, request: web.Request) -> web.Response:
@@ -135,11 +182,11 @@ class VolumesApi:
             state, force = await self._context.control().read_state(), strict_flag(request, "force")
             if force and (lost := _record_on_lost_node(state, name, reference)):
                 await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
-                await audit(request, "volume forgotten", volume=name, node=lost.node_name)
+                await audit(request, FORGOTTEN, volume=name, node=lost.node_name)
             else:
                 node = await self._locate(request, skip_moved=False)
                 await self._operations().remove(name, node, force=force)
-                await audit(request, "volume removed", volume=name, node=node.hostname, force=force)
+                await audit(request, REMOVED, volume=name, node=node.hostname, force=force)
         return web.Response()
 
     async def move(self, request: web.Request) -> web.StreamResponse:
@@ -151,7 +198,7 @@ class VolumesApi:
             target = lookup.node(await self._context.control().read_state(), request.query["to"])
             source, operations = await self._locate(request), self._moves(output.emit)
             name = request.match_info["id"]
-            await audit(request, "volume move started", volume=name, node=source.hostname, to=target.hostname)
+            await audit(request, volume=name, node=source.hostname, to=target.hostname)
             await operations.move(name, source, target, overwrite=overwrite)
         return output.response
 
@@ -161,7 +208,7 @@ class VolumesApi:
         with plain_errors():
             node_id = (await self._locate(request)).id if reference else ""
             await self._context.submit(CancelMove(name=name, node_id=node_id))
-            await audit(request, "volume move cancelled", volume=name)
+            await audit(request, volume=name)
         return web.Response()
 
     async def use(self, request: web.Request) -> web.Response:
@@ -171,7 +218,7 @@ class VolumesApi:
         with plain_errors():
             name, node = request.match_info["id"], await self._locate(request)
             await self._operations().use(name, node)
-            await audit(request, "volume copy chosen", volume=name, node=node.hostname)
+            await audit(request, volume=name, node=node.hostname)
         return web.Response()
 
     async def move_all(self, request: web.Request) -> web.StreamResponse:
@@ -179,7 +226,7 @@ class VolumesApi:
         output = Output(request, EVENTS)
         async with output.reporting():
             node = lookup.node(await self._context.control().read_state(), request.match_info["id"])
-            await audit(request, "volume moves started", node=node.hostname)
+            await audit(request, node=node.hostname)
             await self._moves(output.emit).move_all(node)
         return output.response
 
@@ -190,7 +237,7 @@ class VolumesApi:
         room = natural_number(request, "free")
         async with output.reporting():
             node = await self._locate(request)
-            await audit(request, "volume export started", volume=name, node=node.hostname)
+            await audit(request, volume=name, node=node.hostname)
             await self._operations(output.emit).export(name, node, output.write, stop=stop, room=room)
         return output.response
 
@@ -202,7 +249,7 @@ class VolumesApi:
         check_name(name)
         with plain_errors():
             node = await self._import_target(request)
-            await audit(request, "volume import started", volume=name, node=node.hostname)
+            await audit(request, volume=name, node=node.hostname)
             await self._operations().import_(params, node, request.content.iter_any(), stop=stop)
         return render.json_response({"name": name, "node": _node(node)})
 

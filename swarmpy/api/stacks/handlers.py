@@ -12,10 +12,11 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, restricted_user, shielded
+from swarmpy.api.context import ApiContext, restricted_user, shielded
 from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
+from swarmpy.api.routes import Route, Target
 from swarmpy.api.stacks import nodes
 from swarmpy.api.stacks.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.api.volumes.external import external_volume_warnings
@@ -32,6 +33,7 @@ from swarmpy.model.specs import (
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan import features
 from swarmpy.plan import stack as stacks
+from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases import history
 from swarmpy.plan.stack.model import optional_key_ids
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
@@ -75,9 +77,16 @@ class StacksApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("POST", "/swarmpy/v1/stacks/{name}/deploy", self.deploy),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/deploy",
+                self.deploy,
+                DEPLOY,
+                Target.STACK,
+                audit="stack deploy started",
+            ),
         ]
 
     async def deploy(self, request: web.Request) -> web.Response:
@@ -115,7 +124,7 @@ class StacksApi:
                 skip_default_line()
             else:
                 changes = sum(step.command is not None or step.kind == "directory" for step in steps)
-                await audit(request, "stack deploy started", stack=stack.name, changes=changes)
+                await audit(request, stack=stack.name, changes=changes)
                 number = await shielded(self._apply(state, stack.name, params, steps, applied))
         except stacks.StackError as error:
             return error_response(error, applied)

@@ -12,14 +12,16 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, restricted_user, shielded
+from swarmpy.api.context import ApiContext, restricted_user, shielded
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route, Target
 from swarmpy.api.stacks.apply import MAX_MESSAGE_LENGTH, apply_as_release
 from swarmpy.api.stacks.handlers import error_response, steps_response
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan import features
+from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.releases import history, outcome, rollback, specs
 from swarmpy.plan.stack import Difference, StackError, Step
@@ -47,12 +49,19 @@ class ReleasesApi:
         self._context = context
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases),
-            ("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect),
-            ("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff),
-            ("POST", "/swarmpy/v1/stacks/{name}/rollback", self.roll_back),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff, READ, Target.STACK),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/rollback",
+                self.roll_back,
+                DEPLOY,
+                Target.STACK,
+                audit="stack rollback started",
+            ),
         ]
 
     async def list_releases(self, request: web.Request) -> web.Response:
@@ -126,7 +135,7 @@ class ReleasesApi:
             if dry_run or not any(step.command for step in steps):
                 skip_default_line()
             else:
-                await audit(request, "stack rollback started", stack=stack, release=target.number)
+                await audit(request, stack=stack, release=target.number)
                 release = Release(
                     id=key, stack=stack, source="rollback", message=params.message, restores=target.number,
                     commit=target.commit, dirty=target.dirty,

@@ -19,18 +19,20 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit, skip_default_line
-from swarmpy.api.context import ApiContext, Route, api_version, restricted_user
+from swarmpy.api.context import ApiContext, api_version, restricted_user
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.proxy.read_only import redact
 from swarmpy.api.resources.tasks import render_task
+from swarmpy.api.routes import Route, Target
 from swarmpy.api.task_access import refusals
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
 from swarmpy.model.objects import Task
 from swarmpy.model.streams import task_access as ts
+from swarmpy.plan.access.roles import EXEC, LOGS, READ_VALUES
 from swarmpy.plan.lookup import task_targets
 from swarmpy.state.snapshot import ClusterState
 
@@ -41,7 +43,7 @@ _CLAIMED_PATH = re.compile(
     r"(?:/v[0-9.]+)?/(?:containers/(?P<container>[^/]+)(?:/(?P<verb>\w+))?|(?P<commit>commit)"
     rf"|exec/{_EXEC_ID.pattern}/\w+)"
 )
-_READS: tuple[ts.Operation, ...] = ("logs", "top", "stats", "changes", "export")
+_COPY = "task copy started"
 _STDERR = b"\x02\0\0\0"
 
 
@@ -61,10 +63,10 @@ def reach(context: ApiContext, state: ClusterState, task: Task, exec_id: str = "
     return RemoteTask(context.control(), task, node, exec_id)
 
 
-async def audit_access(request: web.Request, phrase: str, remote: RemoteTask, **fields: object) -> None:
+async def audit_access(request: web.Request, remote: RemoteTask, **fields: object) -> None:
     """Log who reached into which task."""
     task = remote.task
-    await audit(request, phrase, service=task.service_name, task=task.id, node=remote.node.hostname, **fields)
+    await audit(request, service=task.service_name, task=task.id, node=remote.node.hostname, **fields)
 
 
 class RemoteContainers:
@@ -76,18 +78,37 @@ class RemoteContainers:
         """Why a session broke, by exec ID, until its client asks for the exit code."""
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/containers/{id}/json", self.inspect),
-            ("POST", "/containers/{id}/exec", self.create_exec),
-            ("POST", "/exec/{id}/start", self.start_exec),
-            ("POST", "/exec/{id}/resize", self.resize_exec),
-            ("GET", "/exec/{id}/json", self.inspect_exec),
-            ("HEAD", "/containers/{id}/archive", self.stat_path),
-            ("GET", "/containers/{id}/archive", self.get_archive),
-            ("PUT", "/containers/{id}/archive", self.put_archive),
-            *(("GET", f"/containers/{{id}}/{name}", partial(self.read, name)) for name in _READS),
-            *((method, path, partial(self.refuse, path)) for method, path in refusals.ALTERNATIVES),
+            Route("GET", "/containers/{id}/json", self.inspect, READ_VALUES),
+            Route("POST", "/containers/{id}/exec", self.create_exec, EXEC, Target.NEW_EXEC),
+            Route(
+                "POST",
+                "/exec/{id}/start",
+                self.start_exec,
+                EXEC,
+                Target.EXEC_INSTANCE,
+                audit="task exec started",
+            ),
+            Route("POST", "/exec/{id}/resize", self.resize_exec, EXEC),
+            Route("GET", "/exec/{id}/json", self.inspect_exec, EXEC),
+            Route("HEAD", "/containers/{id}/archive", self.stat_path, EXEC, Target.CONTAINER),
+            Route("GET", "/containers/{id}/archive", self.get_archive, EXEC, Target.CONTAINER, audit=_COPY),
+            Route("PUT", "/containers/{id}/archive", self.put_archive, EXEC, Target.CONTAINER, audit=_COPY),
+            Route("GET", "/containers/{id}/logs", partial(self.read, "logs"), LOGS),
+            # For admins only, because the Engine passes its arguments to the node's ps.
+            Route("GET", "/containers/{id}/top", partial(self.read, "top")),
+            Route("GET", "/containers/{id}/stats", partial(self.read, "stats"), EXEC, Target.CONTAINER),
+            Route("GET", "/containers/{id}/changes", partial(self.read, "changes"), EXEC, Target.CONTAINER),
+            Route(
+                "GET",
+                "/containers/{id}/export",
+                partial(self.read, "export"),
+                EXEC,
+                Target.CONTAINER,
+                audit=_COPY,
+            ),
+            *(Route(method, path, partial(self.refuse, path)) for method, path in refusals.ALTERNATIVES),
         ]
 
     async def claims(self, path: str) -> bool:
@@ -164,7 +185,7 @@ class RemoteContainers:
             async with remote.request("archive.get", dict(request.query), _chunks()) as (reply, chunks):
                 if reply.status != 200:
                     return _response(reply, await remote.read_body(chunks))
-                await audit_access(request, "task copy started", remote, direction="from-task")
+                await audit_access(request, remote, direction="from-task")
                 headers = {"Content-Type": "application/x-tar", _PATH_STAT: reply.path_stat}
                 return await _stream(request, headers, chunks)
 
@@ -172,7 +193,7 @@ class RemoteContainers:
         """PUT /containers/{id}/archive."""
         with plain_errors():
             remote, archive = await self._container(request), request.content.iter_any()
-            await audit_access(request, "task copy started", remote, direction="to-task")
+            await audit_access(request, remote, direction="to-task")
             async with remote.request("archive.put", dict(request.query), archive) as (reply, chunks):
                 return _response(reply, await remote.read_body(chunks))
 
@@ -188,7 +209,7 @@ class RemoteContainers:
                     content_type = _stream_type(request, tty=remote.task.view.container.tty)
                 elif operation == "export":
                     content_type = "application/x-tar"
-                    await audit_access(request, "task copy started", remote, direction="from-task")
+                    await audit_access(request, remote, direction="from-task")
                 return await _stream(request, {"Content-Type": content_type}, chunks)
 
     async def refuse(self, path: str, request: web.Request) -> web.Response:
@@ -228,7 +249,7 @@ class RemoteContainers:
         options = body.convert(_StartOptions, await body.read_object(request))
         with plain_errors():
             remote = await self._exec(request)
-            await audit_access(request, "task exec started", remote, tty=options.tty, detached=options.detach)
+            await audit_access(request, remote, tty=options.tty, detached=options.detach)
             if options.detach:
                 return _response(*await _call(remote, "exec.start", request, msgspec.json.encode(options)))
             params = ts.ExecParams(target=remote.target, options=msgspec.to_builtins(options))

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api.audit import caller_of, skip_default_line
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route, Target
 from swarmpy.api.task_access.docker import audit_access, reach
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.streams import task_access as ts
+from swarmpy.plan.access.roles import EXEC
 from swarmpy.plan.lookup import task_targets
 
 log = logging.getLogger("swarmpy.api")
@@ -33,10 +35,17 @@ class TargetsApi:
         """When each (caller, session, task, port) was logged, oldest first."""
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/targets/{id}", self.resolve),
-            ("POST", "/swarmpy/v1/targets/{id}/connect", self.connect),
+            Route("GET", "/swarmpy/v1/targets/{id}", self.resolve, EXEC),
+            Route(
+                "POST",
+                "/swarmpy/v1/targets/{id}/connect",
+                self.connect,
+                EXEC,
+                Target.TASKS,
+                audit="task port-forward started",
+            ),
         ]
 
     async def resolve(self, request: web.Request) -> web.Response:
@@ -83,4 +92,4 @@ class TargetsApi:
             del self._audited[oldest]
         if key not in self._audited:
             self._audited[key] = now
-            await audit_access(request, "task port-forward started", remote, port=port)
+            await audit_access(request, remote, port=port)

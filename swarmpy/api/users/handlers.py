@@ -9,8 +9,9 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext, Route
+from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.routes import Route
 from swarmpy.api.users.settings import spare_connection
 from swarmpy.api.users.supervisor import ListenerSupervisor
 from swarmpy.model import commands as c
@@ -65,16 +66,16 @@ class UsersApi:
         self._context, self._listener = context, listener
 
     def routes(self) -> list[Route]:
-        """Return (method, path, handler) for each endpoint."""
+        """Declare the routes."""
         return [
-            ("GET", "/swarmpy/v1/users", self.list_users),
-            ("POST", "/swarmpy/v1/users", self.create),
-            ("GET", "/swarmpy/v1/users/{id}", self.inspect),
-            ("POST", "/swarmpy/v1/users/{id}", self.update),
-            ("DELETE", "/swarmpy/v1/users/{id}", self.remove),
-            ("POST", "/swarmpy/v1/users/{id}/rotate", self.rotate),
-            ("GET", "/swarmpy/v1/listener", self.inspect_listener),
-            ("POST", "/swarmpy/v1/listener", self.update_listener),
+            Route("GET", "/swarmpy/v1/users", self.list_users),
+            Route("POST", "/swarmpy/v1/users", self.create),
+            Route("GET", "/swarmpy/v1/users/{id}", self.inspect),
+            Route("POST", "/swarmpy/v1/users/{id}", self.update),
+            Route("DELETE", "/swarmpy/v1/users/{id}", self.remove),
+            Route("POST", "/swarmpy/v1/users/{id}/rotate", self.rotate),
+            Route("GET", "/swarmpy/v1/listener", self.inspect_listener),
+            Route("POST", "/swarmpy/v1/listener", self.update_listener),
         ]
 
     async def list_users(self, _request: web.Request) -> web.Response:

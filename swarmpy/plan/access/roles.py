@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from swarmpy.model.objects import User
 
-ACTIONS = READ, LOGS, READ_VALUES, DEPLOY, EXEC, ADMIN = (
-    "read",
-    "logs",
-    "read-values",
-    "deploy",
-    "exec",
-    "admin",
-)
+Action = Literal["read", "logs", "read-values", "deploy", "exec", "admin"]
+READ: Action = "read"
+LOGS: Action = "logs"
+READ_VALUES: Action = "read-values"
+DEPLOY: Action = "deploy"
+EXEC: Action = "exec"
+ADMIN: Action = "admin"
+ACTIONS = (READ, LOGS, READ_VALUES, DEPLOY, EXEC, ADMIN)
 USER_GRANTS = (EXEC,)
 """The actions that are granted to a deployer one by one."""
 _BY_ROLE = {"viewer": (READ, LOGS), "deployer": (READ, LOGS, READ_VALUES, DEPLOY), "admin": ACTIONS}

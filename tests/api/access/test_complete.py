@@ -1,4 +1,4 @@
-"""Every route, command, object kind, spec field and label has a rule, and every rule has its subject."""
+"""Every target, permission, object kind, spec field and label has a rule, and every rule has its subject."""
 
 from __future__ import annotations
 
@@ -8,19 +8,18 @@ from typing import get_args
 from msgspec import inspect
 
 from swarmpy.api.access import routes
+from swarmpy.api.routes import Target
 from swarmpy.model import grants
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec
 from swarmpy.plan.access import commands, fields, view
 from swarmpy.plan.admission.label_warnings import KNOWN
-from tests.api.conftest import Rig
 from tests.conventions import ROOT
 
 
-async def test_routes(rig: Rig) -> None:
-    served = {(method, path) for method, path, _ in rig.server.routes.all}
-    assert served ^ routes.RULES.keys() == set(), "see RULES in swarmpy/api/access/routes.py"
+def test_targets() -> None:
+    assert set(Target) ^ routes.CHECKS.keys() == set(), "see CHECKS in swarmpy/api/access/routes.py"
 
 
 def test_commands() -> None:

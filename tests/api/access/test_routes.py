@@ -10,10 +10,12 @@ from typing import Any
 
 import msgspec
 import pytest
+from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from swarmpy.api.access.routes import RULES
+from swarmpy.api.routes import Route
+from swarmpy.api.server import ApiServer
 from swarmpy.model.streams.task_access import Reply
 from swarmpy.plan.access.roles import actions_of
 from swarmpy.plan.diagnostics.explain import explain
@@ -24,6 +26,7 @@ from tests.api.access.conftest import PASSWORD, Team, container, deploy, encoded
 from tests.api.access.test_ownership import BIND, accepted, create, refused
 from tests.api.access.test_specs import ROUTES, label, task, volume
 from tests.api.conftest import Rig
+from tests.api.fakes import FakeEntropy
 
 VALUE = "not-for-viewers"
 HASH = "$6$salt$" + "h" * 86
@@ -74,10 +77,14 @@ def references(team: Team, stack: str) -> list[str]:
     ]
 
 
+def served(team: Team) -> list[tuple[str, str]]:
+    return sorted({(route.method, route.path) for route in team.admin.server.routes.all})
+
+
 async def replies(
     team: Team, user: Rig, stack: str, methods: tuple[str, ...]
 ) -> AsyncIterator[tuple[str, int, str]]:
-    for method, pattern in sorted(RULES):
+    for method, pattern in served(team):
         for key in references(team, stack) if "{id}" in pattern or "explain" in pattern else [""]:
             if method in methods:
                 path = pattern.format(id=key, name=stack, number=1)
@@ -90,19 +97,37 @@ async def replies(
 async def test_a_route_needs_its_action(team: Team, name: str) -> None:
     before, actions = team.state, actions_of(team.state.users[name])
     team.admin.engine.heads.clear()
-    for (method, pattern), rule in RULES.items():
-        if rule.action not in actions:
-            status, reply = await team.users[name].call(method, pattern.format(id="x", name="shop", number=1))
-            assert status == 403, (method, pattern, reply)
+    for route in team.admin.server.routes.all:
+        if route.permission not in actions:
+            path = route.path.format(id="x", name="shop", number=1)
+            status, reply = await team.users[name].call(route.method, path)
+            assert status == 403, (route.method, route.path, reply)
     assert team.state is before
     assert team.admin.local.calls == []
     assert [head for head in team.admin.engine.heads if not ENGINE_PATHS.match(head)] == []
 
 
-async def test_a_route_without_a_rule_is_for_admins(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(RULES, ("GET", "/services"))
-    refused(await team.ci.call("GET", "/services"), "needs the role admin")
-    accepted(await team.root.call("GET", "/services"))
+async def test_a_route_without_a_permission_is_for_admins(team: Team) -> None:
+    class Future:
+        def __init__(self, _context):
+            pass
+
+        def routes(self):
+            return [Route("GET", "/swarmpy/v1/future", self.serve)]
+
+        async def serve(self, _request):
+            return web.json_response({})
+
+    rig = team.admin
+    rig.server = ApiServer(
+        rig.local, "unix:///none", clock=rig.clock, entropy=FakeEntropy(), handlers=[Future]
+    )
+    await rig.server.start(rig.socket.with_name("future.sock"))
+    try:
+        refused(await team.ci.call("GET", "/swarmpy/v1/future"), "needs the role admin")
+        accepted(await team.root.call("GET", "/swarmpy/v1/future"))
+    finally:
+        await rig.server.stop()
 
 
 @pytest.mark.parametrize("name", ["dev", "guest"])
@@ -227,7 +252,7 @@ async def test_an_image_lookup_takes_only_image_names(team: Team) -> None:
 
 
 async def test_volumes_of_other_stacks(team: Team) -> None:
-    for method, pattern in RULES:
+    for method, pattern in served(team):
         if "/volumes/{id}" in pattern:
             assert (await team.ci.call(method, pattern.format(id="billing_data", name="", number=1)))[
                 0

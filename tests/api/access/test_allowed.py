@@ -1,0 +1,138 @@
+"""Everything that a user who is not an admin may do. A change to these lists needs a security review."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from swarmpy.api.routes import Target
+from tests.api.conftest import Rig
+
+ROUTES = {
+    ("read", None): {
+        "GET /_ping",
+        "HEAD /_ping",
+        "GET /configs",
+        "GET /configs/{id}",
+        "GET /events",
+        "GET /info",
+        "GET /metrics",
+        "GET /networks",
+        "GET /networks/{id}",
+        "GET /nodes",
+        "GET /nodes/{id}",
+        "GET /secrets",
+        "GET /secrets/{id}",
+        "GET /services",
+        "GET /services/{id}",
+        "GET /swarmpy/v1/explain",
+        "GET /swarmpy/v1/grants",
+        "GET /swarmpy/v1/images",
+        "GET /swarmpy/v1/internal-ca",
+        "GET /swarmpy/v1/permissions",
+        "POST /swarmpy/v1/progress",
+        "GET /swarmpy/v1/routes",
+        "GET /swarmpy/v1/services/{id}/progress",
+        "GET /swarmpy/v1/services/{id}/rebalance",
+        "GET /swarmpy/v1/services/{id}/runs",
+        "GET /swarmpy/v1/stats",
+        "GET /swarmpy/v1/status",
+        "GET /swarmpy/v1/summary",
+        "GET /swarmpy/v1/system/usage",
+        "GET /swarmpy/v1/traffic",
+        "GET /swarmpy/v1/volumes",
+        "GET /tasks",
+        "GET /tasks/{id}",
+        "GET /version",
+    },
+    ("read", Target.STACK): {
+        "GET /swarmpy/v1/stacks/{name}/diff",
+        "GET /swarmpy/v1/stacks/{name}/releases",
+        "GET /swarmpy/v1/stacks/{name}/releases/{number}",
+    },
+    ("logs", None): {
+        "GET /containers/{id}/logs",
+        "GET /services/{id}/logs",
+        "GET /swarmpy/v1/routes/logs",
+        "GET /tasks/{id}/logs",
+    },
+    ("logs", Target.STACK): {
+        "GET /swarmpy/v1/stacks/{name}/logs",
+    },
+    ("read-values", None): {
+        "GET /containers/{id}/json",
+    },
+    ("deploy", None): {
+        "POST /configs/create",
+        "DELETE /configs/{id}",
+        "POST /configs/{id}/update",
+        "POST /networks/create",
+        "DELETE /networks/{id}",
+        "POST /secrets/create",
+        "DELETE /secrets/{id}",
+        "POST /secrets/{id}/update",
+        "POST /services/create",
+        "DELETE /services/{id}",
+        "POST /services/{id}/update",
+        "POST /swarmpy/v1/configs/{id}/revisions",
+        "POST /swarmpy/v1/secrets/{id}/revisions",
+        "POST /swarmpy/v1/services/{id}/abort",
+        "POST /swarmpy/v1/services/{id}/pause",
+        "POST /swarmpy/v1/services/{id}/promote",
+        "POST /swarmpy/v1/services/{id}/restart",
+        "POST /swarmpy/v1/services/{id}/resume",
+        "POST /swarmpy/v1/services/{id}/run",
+    },
+    ("deploy", Target.IMAGE_NAME): {
+        "POST /swarmpy/v1/images/missing",
+        "POST /swarmpy/v1/images/untag",
+        "POST /swarmpy/v1/images/upload",
+    },
+    ("deploy", Target.IMAGE_REFERENCE): {
+        "GET /distribution/{name}/json",
+    },
+    ("deploy", Target.STACK): {
+        "POST /swarmpy/v1/stacks/{name}/abort",
+        "POST /swarmpy/v1/stacks/{name}/deploy",
+        "POST /swarmpy/v1/stacks/{name}/promote",
+        "POST /swarmpy/v1/stacks/{name}/rollback",
+    },
+    ("deploy", Target.VOLUME): {
+        "DELETE /swarmpy/v1/volumes/{id}",
+        "POST /swarmpy/v1/volumes/{id}/export",
+        "POST /swarmpy/v1/volumes/{id}/import",
+        "DELETE /swarmpy/v1/volumes/{id}/move",
+        "POST /swarmpy/v1/volumes/{id}/move",
+        "POST /swarmpy/v1/volumes/{id}/use",
+    },
+    ("exec", None): {
+        "GET /exec/{id}/json",
+        "POST /exec/{id}/resize",
+        "GET /swarmpy/v1/targets/{id}",
+    },
+    ("exec", Target.CONTAINER): {
+        "GET /containers/{id}/archive",
+        "HEAD /containers/{id}/archive",
+        "PUT /containers/{id}/archive",
+        "GET /containers/{id}/changes",
+        "GET /containers/{id}/export",
+        "GET /containers/{id}/stats",
+    },
+    ("exec", Target.EXEC_INSTANCE): {
+        "POST /exec/{id}/start",
+    },
+    ("exec", Target.NEW_EXEC): {
+        "POST /containers/{id}/exec",
+    },
+    ("exec", Target.TASKS): {
+        "POST /swarmpy/v1/targets/{id}/connect",
+    },
+}
+"""The routes, by the action that they need and the target that is checked."""
+
+
+async def test_routes(rig: Rig) -> None:
+    declared = defaultdict(set)
+    for route in rig.server.routes.all:
+        if route.permission != "admin":
+            declared[route.permission, route.target].add(f"{route.method} {route.path}")
+    assert declared == ROUTES
