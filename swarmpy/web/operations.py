@@ -13,6 +13,8 @@ from swarmpy.web.upstream import Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
 UPDATE_ATTEMPTS = 3
+REPOSITORY_TIMEOUT = 900.0
+"""Seconds. The manager gives the snapshots' repository ten minutes, and then says why it cannot be read."""
 _VOLUME_FIELDS = (
     "name",
     "snapshot",
@@ -83,6 +85,36 @@ async def volumes(upstream: Upstream) -> Json:
     listed = await upstream.get("/swarmpy/v1/volumes")
     rows = [{field: volume.get(field) for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
     return {"volumes": rows, "unreachable": listed["unreachable"]}
+
+
+async def routes(upstream: Upstream) -> Json:
+    """Return the routes, each with its tasks and the state of its certificate."""
+    listed: Json = await upstream.get("/swarmpy/v1/routes")
+    return listed
+
+
+async def acme_account(upstream: Upstream) -> Json:
+    """Return where certificates are ordered, and whether the CA's terms have been accepted."""
+    account = await upstream.get("/swarmpy/v1/acme")
+    return {"directory": account["Directory"], "email": account["Email"], "agreed": account["Agreed"]}
+
+
+async def internal_ca(upstream: Upstream) -> Json:
+    """Return the root certificate of routes with `tls=internal`."""
+    return {"certificate": (await upstream.get("/swarmpy/v1/internal-ca"))["Certificate"]}
+
+
+async def snapshot_settings(upstream: Upstream) -> Json:
+    """Return the `settings` of snapshots, which have no credentials, or null for them."""
+    reply: Json = await upstream.get("/swarmpy/v1/snapshot-settings")
+    return reply
+
+
+async def snapshots(upstream: Upstream) -> Json:
+    """Return the snapshots, and each volume's last good one."""
+    async with upstream.open("GET", "/swarmpy/v1/snapshots", {}, timeout=REPOSITORY_TIMEOUT) as response:
+        listed: Json = await response.json(content_type=None)
+        return listed
 
 
 async def doctor(upstream: Upstream) -> Json:
@@ -180,6 +212,11 @@ QUERIES: dict[str, Query] = {
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
     "usage": node_usage,
     "volumes": volumes,
+    "routes": routes,
+    "acme": acme_account,
+    "internal-ca": internal_ca,
+    "snapshot-settings": snapshot_settings,
+    "snapshots": snapshots,
     "doctor": doctor,
 }
 ACTIONS: dict[str, Action] = {

@@ -13,8 +13,11 @@ import pytest
 from playwright.async_api import Page, expect
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster
+from tests.e2e.test_snapshots import configure
+from tests.restic_servers import path_repository
 from tests.web.browser import act, browser_page, dashboard_process, go, open_tab, region, row
 
+__all__ = ["configure"]
 pytestmark = [pytest.mark.lab, pytest.mark.browser, pytest.mark.timeout(280)]
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -65,6 +68,27 @@ async def test_service_page_shows_live_data_from_all_nodes(cluster: Cluster) -> 
         await expect(page.locator(".line.stderr", has_text="web.3")).to_contain_text("oops")
         await open_tab(page, "Explain")
         await expect(row(page, "m1")).to_contain_text("node.role")
+
+
+@pytest.mark.full
+@pytest.mark.restic
+async def test_certificates_and_snapshots_match_the_cli(cluster: Cluster, configure, tmp_path: Path) -> None:
+    cluster.create(
+        "wiki", "--route", "wiki.test,tls=internal", "--mount", "src=pages,dst=/pages", image=WEB_1
+    )
+    cluster.wait_running("wiki", 1)
+    configure(path_repository(tmp_path))
+    async with dashboard_process(cluster.socket("m2", "SWARMPY_HOST")) as url, browser_page() as page:
+        await page.goto(url)
+        await go(page, "Routes")
+        await expect(row(page, "https://wiki.test")).to_contain_text("wiki1/1Valid")
+        expires = cluster.swarmpy("route", "ls", "--format", "{{.Expires}}").stdout.strip()
+        await expect(row(page, "wiki.test")).to_contain_text(f"Internal CA{expires}")
+        await go(page, "Snapshots")
+        await expect(region(page, "History")).to_contain_text("No snapshots yet")
+        key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=200).stdout.strip()
+        await expect(row(page, key[:12])).to_contain_text("Complete")
+        await expect(row(page, "pages").locator(".badge")).to_have_text("OK")
 
 
 @pytest.mark.full

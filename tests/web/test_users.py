@@ -7,7 +7,8 @@ from playwright.async_api import expect
 
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from tests.api.users.conftest import USERS, Remote, remote
-from tests.web.browser import act, browser_page, dashboard_process, go, row
+from tests.web.browser import act, browser_page, dashboard_process, go, region, row
+from tests.web.test_routes import add_routes
 
 __all__ = ["remote"]
 pytestmark = [pytest.mark.browser, pytest.mark.slow, pytest.mark.full]
@@ -35,3 +36,21 @@ async def test_only_permitted_actions_are_offered(remote: Remote, monkeypatch: p
         await expect(buttons).to_have_count(0)
         await rig.call("DELETE", f"{USERS}/ann")
         await expect(page.get_by_role("alert")).to_contain_text("its user was removed")
+
+
+@pytest.mark.parametrize("role", ["viewer", "deployer"])
+async def test_users_see_their_routes_and_no_snapshots(remote: Remote, monkeypatch, role: str) -> None:
+    monkeypatch.setenv("SWARMPY_TOKEN", await remote.user("ann", role, Stacks=["shop"]))
+    await add_routes(remote.rig, "shop_web", "shop.test,port=80", stack="shop")
+    await add_routes(remote.rig, "bank_web", "bank.test,port=80", stack="bank")
+    async with dashboard_process(remote.host) as url, browser_page() as page:
+        refused = []
+        page.on("response", lambda reply: reply.status == 403 and refused.append(reply.url))
+        await page.goto(url)
+        await go(page, "Routes")
+        await expect(region(page, "Certificates").locator("tbody strong")).to_have_text(["shop.test"])
+        assert "bank" not in await page.content()
+        await expect(page.get_by_role("link", name="Snapshots")).to_have_count(0)
+        assert not refused
+        await page.keyboard.type("gb")
+        await expect(page.locator("main")).to_contain_text("needs the role admin")

@@ -37,7 +37,19 @@ from tests.web.conftest import serve, update_service
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
-SECTIONS = ("Overview", "Nodes", "Stacks", "Services", "Networks", "Volumes", "Secrets", "Events", "Doctor")
+SECTIONS = (
+    "Overview",
+    "Nodes",
+    "Stacks",
+    "Services",
+    "Routes",
+    "Networks",
+    "Volumes",
+    "Snapshots",
+    "Secrets",
+    "Events",
+    "Doctor",
+)
 HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
 ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
 
@@ -200,7 +212,7 @@ async def test_empty_disconnected_and_read_only_states(rig: Rig, page: Page) -> 
         assert "token" not in page.url
         assert await page.context.cookies() == []
         await page.reload()
-        for section in ("Stacks", "Secrets", "Volumes", "Events", "Services"):
+        for section in ("Stacks", "Routes", "Secrets", "Volumes", "Snapshots", "Events", "Services"):
             await go(page, section)
             await expect(page.locator(".empty strong")).to_contain_text("No ")
 

@@ -17,9 +17,11 @@ import { eventsView } from "./views/events.js";
 import { networksView } from "./views/networks.js";
 import { nodesView, nodeView } from "./views/nodes.js";
 import { overviewView } from "./views/overview.js";
+import { routesView } from "./views/routes.js";
 import { secretsView } from "./views/secrets.js";
 import { serviceView } from "./views/service.js";
 import { servicesView } from "./views/services.js";
+import { snapshotsView } from "./views/snapshots.js";
 import { stacksView, stackView } from "./views/stacks.js";
 import { volumesView } from "./views/volumes.js";
 
@@ -28,8 +30,10 @@ const SECTIONS = [
   { path: "nodes", title: "Nodes", key: "n", list: nodesView, detail: nodeView },
   { path: "stacks", title: "Stacks", key: "t", list: stacksView, detail: stackView },
   { path: "services", title: "Services", key: "s", list: servicesView, detail: serviceView },
+  { path: "routes", title: "Routes", key: "r", list: routesView },
   { path: "networks", title: "Networks", key: "w", list: networksView },
   { path: "volumes", title: "Volumes", key: "v", list: volumesView },
+  { path: "snapshots", title: "Snapshots", key: "b", list: snapshotsView, action: "admin" },
   { path: "secrets", title: "Secrets", key: "c", list: secretsView },
   { path: "events", title: "Events", key: "e", list: eventsView },
   { path: "doctor", title: "Doctor", key: "d", list: doctorView, action: "admin" },

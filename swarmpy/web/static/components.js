@@ -12,6 +12,7 @@ export const tag = (text) => h("span.tag", text);
 export const muted = (...text) => h("span.muted", text);
 export const mono = (...text) => h("span.mono", text);
 export const none = () => muted("—");
+export const errorLine = (text) => text && h("div.error-text.breakable", text);
 export const stackLink = (name) => (name ? h("a", { href: `#/stacks/${encodeURIComponent(name)}` }, name) : none());
 
 /** Link to a node or service, or show `fallback` if it no longer exists. */
@@ -34,6 +35,12 @@ export function inline(items, limit = 6) {
 export function time(value) {
   const date = toDate(value);
   return date > 0 ? h("time", { datetime: date.toISOString(), title: date.toString() }, ago(date)) : none();
+}
+
+/** Show an RFC 3339 time in full, for one that is in the future or that a command takes. */
+export function utc(value) {
+  if (!value) return none();
+  return h("time", { datetime: value, title: toDate(value).toString() }, `${value.slice(0, 19).replace("T", " ")} UTC`);
 }
 
 export function pageHeader({ title, parent, status, subtitle, actions }) {

@@ -2,7 +2,7 @@
 // A status has a `label` and a `tone`, which is ok, busy, warn, bad or idle.
 
 import { capitalize } from "./format.js";
-import { sorted, store } from "./store.js";
+import { may, sorted, store } from "./store.js";
 
 const SEVERITY = ["bad", "warn", "busy", "ok", "idle"];
 const TONES = { critical: "bad", warning: "warn", note: "idle" };
@@ -37,7 +37,9 @@ export function quorum() {
 
 /** Return a problem of the manager's as a status, with the `href` of its subject. */
 export function problemStatus(problem) {
-  return { ...problem, tone: TONES[problem.severity], href: `#/${problem.link}` };
+  // The manager links these to the volumes, a page that every role and every version of the dashboard has.
+  const link = problem.kind === "snapshot" && may("admin") ? "snapshots" : problem.link;
+  return { ...problem, tone: TONES[problem.severity], href: `#/${link}` };
 }
 
 /** Return what needs attention, worst first. The manager defines that, except when it cannot. */

@@ -107,6 +107,18 @@ export async function connect() {
   }
 }
 
+/** Load `path` once, into the `data` or `error` of the object that is returned. */
+export function load(path) {
+  const result = {};
+  request(path)
+    .then(
+      (data) => (result.data = data),
+      (error) => (result.error = error.message),
+    )
+    .then(refresh);
+  return result;
+}
+
 /**
  * Load `path` until `signal` aborts, into the `data` and `error` of the object that is returned: every
  * `interval` ms, and whenever `version()` changes. Slow replies slow it down, and it waits while the page is

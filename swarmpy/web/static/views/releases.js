@@ -1,27 +1,15 @@
 // A stack's release history: what each release changed, and the rollback to one.
 
 import { button, perform } from "../actions.js";
-import { request } from "../api.js";
-import { badge, card, empty, Listing, loading, mono, muted, none, notice, time } from "../components.js";
+import { badge, card, empty, errorLine, Listing, loading, mono, muted, none, notice, time } from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { capitalize, sum } from "../format.js";
-import { poll, refresh, where } from "../store.js";
+import { load, poll, where } from "../store.js";
 import { changesTable } from "./settings.js";
 
 const TONES = { running: "busy", succeeded: "ok", failed: "bad", superseded: "idle" };
 const ACTIONS = { create: "added", update: "changed", remove: "removed", keep: "unchanged", leave: "stays" };
-
-function load(path) {
-  const result = {};
-  request(path)
-    .then(
-      (data) => (result.data = data),
-      (error) => (result.error = error.message),
-    )
-    .then(refresh);
-  return result;
-}
 
 function changeList({ data, error }, oldTitle, newTitle) {
   if (!data) return loading(error);
@@ -56,7 +44,7 @@ function description(release) {
   const changed = !release.message && release.changed.length > 0 && `Changed ${release.changed.join(", ")}`;
   const origin = release.restores ? `Rollback to ${release.restores}` : changed;
   const text = [origin, release.message].filter(Boolean).join(": ");
-  return [h("div", text || none()), release.reason && h("div", h("span.error-text", capitalize(release.reason)))];
+  return [h("div", text || none()), errorLine(release.reason && capitalize(release.reason))];
 }
 
 /** Return functions that render the stack's rollback button and its history. */

@@ -1,0 +1,107 @@
+"""The page of snapshots, in Chromium."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from playwright.async_api import Page, expect
+
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.snapshots import MANIFEST, ResticSnapshot
+from swarmpy.model.specs import SECOND
+from swarmpy.ports.restic import ResticError
+from swarmpy.state.changes import Put
+from tests.api.conftest import Rig
+from tests.web.browser import go, region, row
+from tests.web.conftest import serve
+from tests.web.test_server import visit
+from tests.web.test_views import ESCAPED, HOSTILE, fits_the_screen, page
+
+__all__ = ["page"]
+pytestmark = [pytest.mark.browser, pytest.mark.slow]
+
+YEAR_2020 = 1577836800 * SECOND
+
+
+class Storage:
+    """The repository's listing: the manifests of these snapshots, or an error."""
+
+    def __init__(self) -> None:
+        self.keys: list[str] = []
+        self.error = ""
+
+    async def snapshots(self, _repository: Repository, host: str) -> list[ResticSnapshot]:
+        if self.error:
+            raise ResticError(self.error)
+        tags = (MANIFEST, "complete", "volumes=3", "size=2048")
+        return [
+            ResticSnapshot(id=f"r{key}", time=YEAR_2020, host=host, tags=(*tags, f"snapshot={key}"))
+            for key in self.keys
+        ]
+
+
+@pytest.fixture
+def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
+    made = Storage()
+    monkeypatch.setattr("swarmpy.api.snapshots.settings.restic_of", lambda _context: made)
+    return made
+
+
+def configure(rig: Rig, **fields: object) -> None:
+    settings = SnapshotSettings(repository=Repository(location="/backups", password="hunter2"), **fields)
+    rig.control.evolve([Put(replace(rig.control.current.cluster, snapshots=settings))])
+
+
+@pytest.mark.full
+async def test_snapshots_and_volumes_appear_as_they_are_stored(
+    rig: Rig, page: Page, storage: Storage
+) -> None:
+    node, now = next(iter(rig.control.current.nodes)), rig.clock.now()
+    volumes = (
+        VolumeSnapshot(name="good", node_id=node.id, taken_at=now, size=3 << 20, restic_id="0123456789"),
+        VolumeSnapshot(name="bad", node_id=node.id, error="no room"),
+        VolumeSnapshot(name="gone", node_id="lost", node_name="w9", taken_at=YEAR_2020, retired=True),
+    )
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Snapshots")
+        await expect(page.locator("main")).to_contain_text("No snapshots are configured")
+        configure(rig, keep={"daily": 7})
+        await expect(region(page, "History")).to_contain_text("No snapshots yet")
+        await expect(region(page, "Settings")).to_contain_text("Repository/backupsScheduleNoneKeepdaily=7")
+
+        storage.keys = ["old", "new"]
+        latest = Snapshot(id="new", state="partial", restic_id="rnew", started_at=now, ended_at=now)
+        rig.control.evolve([Put(replace(latest, errors=("no room",), volumes=volumes))])
+        await expect(region(page, "History").locator(".badge")).to_have_text(["Partial", "Complete"])
+        await expect(row(page, "old")).to_contain_text("2020-01-01 00:00:00 UTCCompleteSnapshot32 KiB")
+        await expect(row(page, "good")).to_contain_text("3 MiB01234567")
+        await expect(row(page, "bad")).to_contain_text(f"no room{node.hostname}FailedNever")
+        await expect(row(page, "gone")).to_contain_text("w9Retired")
+
+        await go(page, "Overview")
+        await region(page, "Problems").get_by_role("link", name="Snapshots").click()
+        await expect(page.locator("h1")).to_have_text("Snapshots")
+
+
+async def test_an_unreadable_repository_is_not_shown_as_empty(rig: Rig, page: Page, storage: Storage) -> None:
+    storage.error = HOSTILE
+    configure(rig, suspended=True, exclude=(HOSTILE + "x" * 200,))
+    await page.set_viewport_size({"width": 375, "height": 700})
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Snapshots")
+        await expect(page.locator(".notice")).to_contain_text(["--resume", f"cannot be read: {ESCAPED}"])
+        await expect(region(page, "History")).to_contain_text("No snapshots could be listed")
+        await expect(region(page, "Settings")).to_contain_text(ESCAPED)
+        assert await page.locator("main img").count() == 0
+        assert await fits_the_screen(page)
+
+
+async def test_no_credential_reaches_the_page(rig: Rig, storage: Storage) -> None:
+    configure(rig)
+    async with visit(rig) as visitor:
+        for path in ("snapshots", "snapshot-settings"):
+            _, reply = await visitor.call("GET", path)
+            assert reply["settings"]["location"] == "/backups"
+            assert "hunter2" not in str(reply)
