@@ -38,6 +38,8 @@ ON_DEMAND = {
     "swarmpy.manager.snapshots.driver",
     "swarmpy.model.labels.routes",
     "swarmpy.model.routes",
+    "swarmpy.plan.access.commands",
+    "swarmpy.plan.commands",
     "swarmpy.plan.notifications",
     "swarmpy.plan.problems",
     "swarmpy.plan.routes",

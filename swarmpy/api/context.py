@@ -103,7 +103,10 @@ class ApiContext:
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. It is not cancelled if the client disconnects."""
         control = self.control()
-        if needed := features.used_by_command(command):  # an older leader could not name the nodes to upgrade
+        from swarmpy.plan.commands import COMMANDS
+
+        needed = COMMANDS.find(command).features_of(command)
+        if needed:  # an older leader could not name the nodes to upgrade
             features.require(await control.read_state(), needed)
         skip_default_line()  # the leader logs the change
         return await shielded(control.submit(command))

@@ -22,11 +22,13 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgument, Unavailable
 from swarmpy.model.ids import node_id_of
+from swarmpy.plan.admission.declaration import CommandTable
+from swarmpy.plan.admission.leader import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
+from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.cron.clock import align
 from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.pipeline.reconcile import Planner, coalesce
-from swarmpy.plan.releases.admission import admit
 from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
@@ -102,9 +104,15 @@ class Writer:
     """Admits, plans and commits changes while this manager is the leader."""
 
     def __init__(
-        self, log: ReplicatedLog, store: Store, clock: Clock, planner: Callable[[], Planner] = Planner
+        self,
+        log: ReplicatedLog,
+        store: Store,
+        clock: Clock,
+        planner: Callable[[], Planner] = Planner,
+        commands: CommandTable = COMMANDS,
     ) -> None:
         self._log, self._store, self._clock, self._new_planner = log, store, clock, planner
+        self._commands = commands
         self._queue: list[_PendingCommand] = []
         self._arrived = asyncio.Event()
         self._accepting = False
@@ -273,7 +281,7 @@ class Writer:
             draft.outcomes.append((pending, Result(id=earlier.result_id)))
             return True
         try:
-            changes, result = admit(now, draft.state, command, voters, pending.caller)
+            changes, result = admit(now, draft.state, command, voters, pending.caller, table=self._commands)
             nbytes = sum(map(_encoded_size, changes))
             if draft.total_bytes and draft.total_bytes + nbytes > MAX_ENTRY_BYTES:
                 return False
@@ -282,7 +290,7 @@ class Writer:
                     f"the change is too large: {nbytes} bytes, and the limit is {MAX_ENTRY_BYTES}; "
                     "reduce its size"
                 )
-            draft.audit += describe_command(draft.state, command, changes, pending.caller)
+            draft.audit += describe_command(draft.state, command, changes, pending.caller, self._commands)
         except ClusterError as error:
             draft.outcomes.append((pending, error))
             return True

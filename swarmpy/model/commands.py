@@ -613,16 +613,6 @@ CertificateCommand = UpdateAcme | CreateInternalCA | RecordCertificate
 
 TunnelCommand = UpdateUnderlay | RotateTunnelKeys | ReportTunnels
 
-ClusterCommand = (
-    TunnelCommand
-    | InitCluster
-    | UpdateCluster
-    | ConfirmRotation
-    | AddPools
-    | UpdateGrants
-    | CertificateCommand
-)
-
 
 class StartRelease(Command, frozen=True, kw_only=True, tag="start-release"):
     """Have the leader carry out the steps of `release`. The caller generates its ID, and the leader its
@@ -637,18 +627,6 @@ class AdvanceRelease(Command, frozen=True, kw_only=True, tag="advance-release"):
     """Apply a release's next steps, or record how it ended. Changes nothing if neither is due."""
 
     id: str
-
-
-ServiceCommand = (
-    CreateService
-    | UpdateService
-    | AutoscaleService
-    | RestartService
-    | RemoveService
-    | ControlUpdate
-    | DecideCanary
-    | JudgeUpdate
-)
 
 
 class AddReceiver(Command, frozen=True, kw_only=True, tag="add-receiver"):

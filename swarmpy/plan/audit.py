@@ -36,6 +36,7 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
+from swarmpy.plan.admission.declaration import ROUTINE, CommandTable
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
 from swarmpy.plan.diagnostics.failures import failure_message, is_failure
@@ -43,46 +44,6 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
-
-ROUTINE_COMMANDS = (
-    c.ReportTasks,
-    c.ObserveNode,
-    c.ObserveHostAlive,
-    c.AdoptTask,
-    c.DaemonStopping,
-    c.RenewCertificate,
-    c.ConfirmRotation,
-    c.SetRole,
-    c.LeaveCluster,
-    c.AttachContainer,
-    c.DetachContainer,
-    c.HoldVolume,
-    c.ReleaseVolume,
-    c.RecordVolume,
-    c.ForgetVolume,
-    c.MoveVolume,
-    c.CancelMove,
-    c.ReportMove,
-    c.RestoreVolumes,
-    c.CancelRestore,
-    c.AdvanceRestores,
-    c.ReportRestore,
-    c.ReportSurvey,
-    c.ReportTunnels,
-    c.ExpireImages,
-    c.AutoscaleService,
-    c.DecideCanary,
-    c.JudgeUpdate,
-    c.RecordCertificate,
-    c.DeliveryCommand,
-    c.StartSnapshot,
-    c.RecordSnapshot,
-    c.StartRelease,
-    c.AdvanceRelease,
-)
-"""Commands that nodes and the leader's loops send, or that are steps of an operation with a line of its own.
-Any other command that changes something gets at least the line `cluster state changed`.
-"""
 
 _AVAILABILITY_PHRASES = {"drain": "node drained", "pause": "node paused", "active": "node activated"}
 _UPDATE_PHRASES = {
@@ -134,14 +95,18 @@ class AuditEntry:
 
 
 def describe_command(
-    before: ClusterState, command: c.AnyCommand, changes: list[Change], caller: Caller | None
+    before: ClusterState,
+    command: c.AnyCommand,
+    changes: list[Change],
+    caller: Caller | None,
+    table: CommandTable,
 ) -> list[AuditEntry]:
     """Return the entries for a command that was admitted against `before` and made `changes`."""
     entries = [entry for entry, _ in _describe(before, changes, command)]
-    if not entries and changes and not isinstance(command, ROUTINE_COMMANDS):
+    if not entries and changes and (phrase := table.find(command).audit) != ROUTINE:
         kind, key = changes[-1].key
         fields: Fields = {"command": command.__struct_config__.tag, "kind": kind, "id": key}
-        entries = [AuditEntry("cluster state changed", fields)]
+        entries = [AuditEntry(phrase, fields)]
     for entry in entries:
         entry.fields.update(caller.fields() if caller else {})
     return entries

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model import commands
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
 from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, cron, dependencies, volumes
@@ -20,7 +19,7 @@ from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.labels.snapshots import COMMAND_LABEL as SNAPSHOT_COMMAND_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
-from swarmpy.model.specs import ServiceSpec, TaskTemplate, network_view, service_view
+from swarmpy.model.specs import ServiceSpec, TaskTemplate
 from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_mode
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.template import uses_full_syntax
@@ -144,30 +143,6 @@ def is_in_use(state: ClusterState, feature: Feature) -> bool:
     return state.cluster is not None and state.cluster.feature_level >= feature.level
 
 
-_COMMAND_FEATURES: dict[type[commands.Command], Feature] = {
-    commands.AutoscaleService: AUTOSCALE,
-    commands.ControlUpdate: CANARIES,
-    commands.JudgeUpdate: TRAFFIC_CHECKS,
-    commands.ExpireImages: DISKS,
-    commands.RunJob: JOBS,
-    commands.RestoreVolumes: VOLUME_RESTORES,
-    commands.CancelRestore: VOLUME_RESTORES,
-    commands.AddReceiver: NOTIFICATIONS,
-    commands.StartRelease: RELEASES,
-    commands.RestartService: RESTARTS,
-    commands.RebalanceServices: REBALANCE,
-    commands.UpdateApi: USERS,
-    commands.CreateUser: USERS,
-    commands.UpdateGrants: USERS,
-    commands.ConfigureSnapshots: SNAPSHOTS,
-    commands.StartSnapshot: SNAPSHOTS,
-    commands.IsolateSnapshots: ISOLATED_SNAPSHOTS,
-    commands.UpdateAcme: CERTIFICATES,
-    commands.CreateInternalCA: CERTIFICATES,
-    commands.RecordCertificate: CERTIFICATES,
-}
-
-
 def is_available(state: ClusterState, feature: Feature) -> bool:
     """Return whether every manager has the feature. Unlike `require`, this records no use."""
     return is_in_use(state, feature) or all(
@@ -175,35 +150,14 @@ def is_available(state: ClusterState, feature: Feature) -> bool:
     )
 
 
-def used_by_command(command: commands.AnyCommand) -> list[Feature]:
-    """Return the features that a command uses. Raises InvalidArgument if its spec is malformed."""
-    match command:
-        case commands.CreateFile() | commands.ReviseFile():
-            return [FILES]
-        case commands.CreateService() | commands.UpdateService():
-            spec = service_view(command.spec)
-            labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
-            parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
-            labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
-            labelled += used_by_affinity(spec.labels)
-            labelled += used_by_routes(spec)
-            return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
-        case commands.ConfigureSnapshots() if command.settings and command.settings.verify_weeks:
-            return [VERIFY_WEEKS]
-        case commands.ConfigureSnapshots() if command.settings and command.settings.legacy_nodes is not None:
-            return [ISOLATED_SNAPSHOTS]
-        case commands.RestoreVolumes() if any(restore.directory for restore in command.restores.values()):
-            return [ISOLATED_SNAPSHOTS]
-        case commands.CreateNetwork() if network_view(command.spec).node_local:
-            return [NODE_NETWORKS]
-        case commands.UpdateAcme() if command.agreed or command.eab_kid:
-            return [ACME_ACCOUNTS]
-        case commands.RecordImage() | commands.RecordPlatforms():
-            return [IMAGES if isinstance(command, commands.RecordImage) else PLATFORMS]
-        case commands.HoldVolume() | commands.RecordVolume() | commands.MoveVolume():
-            return [VOLUME_MOVES if isinstance(command, commands.MoveVolume) else VOLUMES]
-    feature = _COMMAND_FEATURES.get(type(command))
-    return [feature] if feature else []
+def used_by_service(spec: ServiceSpec) -> list[Feature]:
+    """Return the features that a service with this spec uses."""
+    labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
+    parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
+    labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
+    labelled += used_by_affinity(spec.labels)
+    labelled += used_by_routes(spec)
+    return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]
 
 
 def require(state: ClusterState, features: list[Feature]) -> list[Change]:

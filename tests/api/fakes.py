@@ -33,7 +33,6 @@ from swarmpy.pki import ca, tokens
 from swarmpy.plan.admission import network
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.plan.releases.admission import admit
 from swarmpy.ports import (
     AttachRequest,
     Diagnosis,
@@ -48,6 +47,7 @@ from swarmpy.ports import (
 from swarmpy.ports.audit import current_caller
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
+from tests.plan.leader import admit
 
 START = 1_700_000_000_123_456_000
 STEP = 1_000_000

@@ -16,12 +16,12 @@ from swarmpy.model.labels.releases import DEFAULT_LIMIT
 from swarmpy.model.objects import Release
 from swarmpy.plan import stack as stacks
 from swarmpy.plan.releases import steps
-from swarmpy.plan.releases.admission import admit
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table
 from tests.plan.harness import START, make_cluster
+from tests.plan.leader import admit
 from tests.report import Report, add_write_option
 
 SERVICES = 10

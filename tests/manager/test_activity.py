@@ -19,13 +19,13 @@ from swarmpy.model.errors import AlreadyExists, Ambiguous
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Image, NodeDescription, RootRotation, TaskStatus
 from swarmpy.model.specs.defaults import service_with_defaults
-from swarmpy.plan.audit import describe_command
 from swarmpy.plan.cluster.ca_rotation import step_id
 from swarmpy.ports import AmbiguousError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
 from tests.manager.test_writer import WriterHarness, create
 from tests.monitoring import ROOT
+from tests.plan.leader import describe_command
 
 ALICE = Caller(node="m2", uid=0, user="root", login="alice", pid=7)
 BY_ALICE = "caller_node=m2 caller_uid=0 caller_user=root caller_login=alice caller_pid=7"

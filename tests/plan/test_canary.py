@@ -13,7 +13,6 @@ from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, dependencies, 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.traffic import Counts, Versions
 from swarmpy.model.streams.usage import Usage
-from swarmpy.plan import audit
 from swarmpy.plan.autoscale import planner as autoscaler
 from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.canary import progression, status
@@ -22,10 +21,10 @@ from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import obstacles
-from swarmpy.plan.releases.admission import admit
 from swarmpy.plan.volumes import survey
 from swarmpy.state import invariants
 from swarmpy.state.changes import Put
+from tests.plan.leader import admit, describe_command
 from tests.plan.stack.harness import file, node, service
 from tests.plan.test_releases import Releases
 
@@ -492,7 +491,7 @@ def test_older_managers_rule_canaries_out():
 def test_audit_lines(running):
     def phrases(command):
         changes, _ = admit(running.now, running.state, command, {})
-        return [entry.phrase for entry in audit.describe_command(running.state, command, changes, None)]
+        return [entry.phrase for entry in describe_command(running.state, command, changes, None)]
 
     one = running.web
     for action, phrase in {"promote": "promoted", "abort": "aborted", "pause": "paused"}.items():

@@ -12,13 +12,14 @@ from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
-from swarmpy.plan.audit import describe_command
-from swarmpy.plan.notifications import admission, alerts, messages
+from swarmpy.plan.commands import COMMANDS
+from swarmpy.plan.notifications import alerts, messages
 from swarmpy.plan.notifications.timers import Timers
 from swarmpy.plan.problems.model import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.leader import describe_command
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.test_restores import REPOSITORY
 
@@ -35,7 +36,7 @@ class Watched(PlanHarness):
         return self.state.receivers["r"]
 
     def submit(self, command):
-        changes, _ = admission.admit(self.now, self.state, command)
+        changes, _ = COMMANDS.find(command).admit(self.now, self.state, command)
         self.audit = describe_command(self.state, command, changes, None)
         self.put(*changes)
 

@@ -14,10 +14,10 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
 from swarmpy.plan import images, stack
 from swarmpy.plan.releases import execution, history, rollback, steps
-from swarmpy.plan.releases.admission import admit
 from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
+from tests.plan.leader import admit
 from tests.plan.stack.harness import StackHarness, file, network, node, service
 
 ALICE = Caller(node="node-m1", uid=0, user="root", login="alice", pid=7)

@@ -15,10 +15,10 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
-from swarmpy.plan import audit
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import tunnels as agent
 from swarmpy.plan.cluster.restore import restore
+from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
@@ -27,6 +27,7 @@ from swarmpy.plan.problems.tunnels import tunnel_problems
 from swarmpy.plan.tunnels import config
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.leader import describe_command
 
 
 def key(name: str) -> str:
@@ -52,8 +53,8 @@ class Tunnels(PlanHarness):
         self.ingress = self.create_ingress()
 
     def submit(self, command):
-        changes, _ = admit(self.now, self.state, command, {})
-        self.lines += [entry.phrase for entry in audit.describe_command(self.state, command, changes, None)]
+        changes, _ = admit(self.now, self.state, command, {}, COMMANDS)
+        self.lines += [entry.phrase for entry in describe_command(self.state, command, changes, None)]
         self.put(*changes)
         return changes
 

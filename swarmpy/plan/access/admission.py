@@ -10,29 +10,36 @@ from collections.abc import Mapping
 from swarmpy.model import commands as c
 from swarmpy.model.objects import User
 from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.admit import admit as admit_command
-from swarmpy.state.changes import Change
+from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
 from swarmpy.state.snapshot import ClusterState
 
 
-def check(state: ClusterState, user: User | None, command: c.AnyCommand) -> None:
+def check(state: ClusterState, user: User | None, command: c.AnyCommand, permission: Permission) -> None:
     """Apply the rule of a command that `admit` does not handle. Raises PermissionDenied."""
     if (limited := restricted(user)) is not None:
         from swarmpy.plan.access import commands
 
-        commands.check(state, limited, command)
+        commands.check(state, limited, command, permission)
 
 
 def admit(
-    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool], user: User | None
-) -> tuple[list[Change], c.Result]:
+    now: int,
+    state: ClusterState,
+    command: c.AnyCommand,
+    voters: Mapping[str, bool],
+    user: User | None,
+    *,
+    table: CommandTable = CORE,
+) -> Admitted:
     """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
     if (limited := restricted(user)) is None:
-        changes, result = admit_command(now, state, command, voters)
+        changes, result = admit_command(now, state, command, voters, table)
     else:
         from swarmpy.plan.access import commands
 
-        changes, result = commands.admit(now, state, command, voters, limited)
+        changes, result = commands.admit(now, state, command, voters, limited, table=table)
     if isinstance(command, c.CreateService | c.UpdateService | c.RecordImage | c.RecordPlatforms) and (
         state.users.rows or any(image.pushed_for for image in state.images.rows.values())
     ):

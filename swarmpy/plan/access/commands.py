@@ -1,4 +1,4 @@
-"""A deployer's commands: the rule for each, and their admission.
+"""A deployer's commands: the rule for each permission, and their admission.
 
 A rule checks what a command acts on, before admission can reveal anything about it. The specs that admission
 would store are then checked as they are resolved, whichever command changes them.
@@ -22,13 +22,13 @@ from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
 from swarmpy.plan.admission.admit import admit as admit_command
+from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 Rule = Callable[[ClusterState, User, Any], None]
 """Raises PermissionDenied unless the deployer may send the command."""
-Admitted = tuple[list[Change], c.Result]
 
 
 def admin_only(_state: ClusterState, user: User, command: c.Command) -> None:
@@ -121,63 +121,49 @@ def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> N
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
 
 
-RULES: dict[type[c.Command], Rule] = {
-    c.CreateService: _new_service,
-    **dict.fromkeys((c.UpdateService, c.RemoveService, c.RestartService, c.RunJob), own_service),
-    c.RebalanceServices: admin_only,
-    c.ControlUpdate: _own_updates,
-    c.DecideCanary: admin_only,
-    c.JudgeUpdate: admin_only,
-    c.CreateNetwork: _new_network,
-    c.RemoveNetwork: _own_network,
-    c.CreateFile: _new_file,
-    **dict.fromkeys((c.UpdateFile, c.ReviseFile, c.RemoveFile), _own_file),
-    **dict.fromkeys((c.HoldVolume, c.ReleaseVolume, c.RecordVolume, c.ForgetVolume), own_volume),
-    **dict.fromkeys((c.MoveVolume, c.CancelMove), own_volume),
-    **dict.fromkeys((c.RecordImage, c.RecordPlatforms, c.UntagImage), _own_image_name),
-    c.StartRelease: _own_release,
-    **dict.fromkeys((c.InitCluster, c.UpdateCluster, c.ConfirmRotation, c.AddPools), admin_only),
-    **dict.fromkeys((c.UpdateUnderlay, c.RotateTunnelKeys, c.ReportTunnels), admin_only),
-    **dict.fromkeys((c.UpdateAcme, c.CreateInternalCA, c.RecordCertificate), admin_only),
-    **dict.fromkeys((c.CreateUser, c.UpdateUser, c.RemoveUser, c.UpdateApi, c.UpdateGrants), admin_only),
-    **dict.fromkeys((c.UpdateNode, c.RemoveNode, c.JoinNode, c.RenewCertificate, c.SetRole), admin_only),
-    **dict.fromkeys((c.ObserveNode, c.ObserveHostAlive, c.LeaveCluster, c.DaemonStopping), admin_only),
-    **dict.fromkeys((c.ReportTasks, c.AdoptTask, c.AttachContainer, c.DetachContainer), admin_only),
-    **dict.fromkeys((c.AutoscaleService, c.AdvanceRelease, c.ReportMove, c.ReportSurvey), admin_only),
-    **dict.fromkeys((c.RestoreVolumes, c.CancelRestore, c.AdvanceRestores, c.ReportRestore), admin_only),
-    **dict.fromkeys((c.AddReceiver, c.RemoveReceiver, c.RecordAlerts, c.RecordOutage), admin_only),
-    **dict.fromkeys((c.ClaimDelivery, c.RecordDelivery), admin_only),
-    **dict.fromkeys(
-        (c.ConfigureSnapshots, c.StartSnapshot, c.RecordSnapshot, c.IsolateSnapshots), admin_only
-    ),
-    c.PruneImages: admin_only,
-    c.ExpireImages: admin_only,
+RULES: dict[Permission, Rule] = {
+    Permission.ADMIN: admin_only,
+    Permission.NEW_SERVICE: _new_service,
+    Permission.OWN_SERVICE: own_service,
+    Permission.OWN_SERVICES: _own_updates,
+    Permission.NEW_NETWORK: _new_network,
+    Permission.OWN_NETWORK: _own_network,
+    Permission.NEW_FILE: _new_file,
+    Permission.OWN_FILE: _own_file,
+    Permission.OWN_VOLUME: own_volume,
+    Permission.OWN_IMAGE_NAME: _own_image_name,
+    Permission.OWN_STACK: _own_release,
 }
-"""A command that is not listed is for admins only."""
 
 
-def check(state: ClusterState, user: User, command: c.AnyCommand) -> None:
-    """Apply the command's rule. Raises PermissionDenied."""
-    rule = RULES.get(type(command), admin_only)
+def check(state: ClusterState, user: User, command: c.AnyCommand, permission: Permission) -> None:
+    """Apply the rule of the command's permission. Raises PermissionDenied."""
+    rule = RULES[permission]
     if rule is not admin_only and user.role != "deployer":
         raise PermissionDenied(f"user {user.name} is a {user.role}, and cannot change anything")
     rule(state, user, command)
 
 
 def admit(
-    now: int, state: ClusterState, command: c.AnyCommand, voters: Mapping[str, bool], user: User
+    now: int,
+    state: ClusterState,
+    command: c.AnyCommand,
+    voters: Mapping[str, bool],
+    user: User,
+    *,
+    table: CommandTable,
 ) -> Admitted:
     """Return the changes and result of a command of a user who is not an admin. Raises ClusterError."""
     command = _with_stack_label(state, user, command)
-    check(state, user, command)
+    check(state, user, command, table.find(command).permission)
     try:
-        changes, result = admit_command(now, state, command, voters)
+        changes, result = admit_command(now, state, command, voters, table)
     except ClusterError:  # a refusal comes first: a conflict would describe what another stack has
         _check_as_sent(state, user, command)
         raise
     if isinstance(command, c.CreateService | c.UpdateService):
         if (confined := _without_net_raw(state, command, changes)) is not None:
-            changes, result = admit_command(now, state, confined, voters)
+            changes, result = admit_command(now, state, confined, voters, table)
         changes, result = _without_old_credentials(state, command, changes, result)
     elif isinstance(command, c.RecordImage | c.RecordPlatforms):
         changes = [_keeping_known_image(state, change) for change in changes]

@@ -20,6 +20,7 @@ from swarmpy.model.network import addressing
 from swarmpy.model.objects import ADOPTED, ADOPTED_LABEL, KEPT, Attachment, Network, Service, Task, TaskStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import used_addresses
@@ -41,7 +42,7 @@ CLOCK_MARGIN = 10 * SECOND
 """How far a node's clock may be behind when its task is compared with those of the backup."""
 
 
-def adopt(now: int, state: ClusterState, command: AdoptTask) -> tuple[list[Change], Result]:
+def adopt(now: int, state: ClusterState, command: AdoptTask) -> Admitted:
     """Adopt the reported task, or end the node's report. A task that is not adopted is stopped later."""
     node = require_node(state, command.node)
     changes: list[Change] = []
@@ -185,3 +186,6 @@ def _addresses(task: Task, network: Network) -> set[str]:
         if attachment.network_id == network.id
         for cidr in attachment.addresses
     }
+
+
+COMMANDS = (Declaration(AdoptTask, adopt, audit=ROUTINE),)

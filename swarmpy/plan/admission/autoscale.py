@@ -13,15 +13,17 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, parse_spec
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 MAX_DECISIONS = 5
 """The number of past decisions that a service keeps."""
 
 
-def admit(now: int, state: ClusterState, command: AutoscaleService) -> tuple[list[Change], Result]:
+def admit(now: int, state: ClusterState, command: AutoscaleService) -> Admitted:
     """Record the autoscaler's count and status. Raises ClusterError if the service changed meanwhile."""
     service = state.services.get(command.service)
     if service is None:
@@ -125,3 +127,6 @@ def settle_count(
         f"service {new.name} is autoscaled, so it runs {count} replicas instead of {asked}: change min and "
         f"max in the label {autoscale.LABEL}, or remove that label",
     )
+
+
+COMMANDS = (Declaration(AutoscaleService, admit, feature=features.AUTOSCALE, audit=ROUTINE),)

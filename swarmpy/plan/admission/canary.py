@@ -8,7 +8,9 @@ from swarmpy.model.commands import ControlUpdate, DecideCanary, Result, UpdateSe
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, UpdateStatus
+from swarmpy.plan import features
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.canary import staging, status
 from swarmpy.plan.orchestrator.update import MESSAGE_UPDATING
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, ROLLBACK_STARTED, UPDATING
@@ -19,16 +21,7 @@ _PAUSED = {UPDATING: PAUSED, ROLLBACK_STARTED: ROLLBACK_PAUSED}
 _RESUMED = {paused: state for state, paused in _PAUSED.items()}
 
 
-def admit(
-    now: int, state: ClusterState, command: ControlUpdate | DecideCanary
-) -> tuple[list[Change], Result]:
-    """Admit a user's or the leader's command at cluster time `now` (ns). Raises ClusterError."""
-    return (
-        _control(now, state, command) if isinstance(command, ControlUpdate) else _decide(now, state, command)
-    )
-
-
-def _control(now: int, state: ClusterState, command: ControlUpdate) -> tuple[list[Change], Result]:
+def _control(now: int, state: ClusterState, command: ControlUpdate) -> Admitted:
     """Apply the action to all of the services, or to none. Raises ClusterError."""
     changes: list[Change] = []
     for key in command.services:
@@ -47,7 +40,7 @@ def _control(now: int, state: ClusterState, command: ControlUpdate) -> tuple[lis
     return changes, Result()
 
 
-def _decide(now: int, state: ClusterState, command: DecideCanary) -> tuple[list[Change], Result]:
+def _decide(now: int, state: ClusterState, command: DecideCanary) -> Admitted:
     """Record the leader's figures and decision. Raises ClusterError if they are about an earlier step."""
     service = _find(state, command.service)
     canary, judged = service.active_canary, (command.spec_version, command.step, command.step_started_at)
@@ -144,3 +137,9 @@ def _resume(now: int, service: Service) -> Service:
             f"{service.name}' rolls it out"
         )
     return replace(service, canary=_next_step(status.noted(now, canary, "resume", status.REQUESTED), ""))
+
+
+COMMANDS = (
+    Declaration(ControlUpdate, _control, Permission.OWN_SERVICES, feature=features.CANARIES),
+    Declaration(DecideCanary, _decide, audit=ROUTINE),
+)

@@ -14,7 +14,8 @@ from swarmpy.model.objects import AcmeAccount, Cluster, Secret, Service
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.features import CERTIFICATES
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.features import ACME_ACCOUNTS, CERTIFICATES, Feature
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
@@ -22,24 +23,35 @@ if TYPE_CHECKING:
     from swarmpy.model.labels.routes import Route
 
 
-def admit(state: ClusterState, command: c.CertificateCommand) -> tuple[list[Change], c.Result]:
-    """Admit a command. Raises ClusterError."""
+def _update_acme(_now: int, state: ClusterState, command: c.UpdateAcme) -> Admitted:
+    cluster = _cluster(state)
+    return [Put(replace(cluster, acme=_account(state, cluster, command)), "ACME settings")], c.Result()
+
+
+def _acme_features(command: c.UpdateAcme) -> list[Feature]:
+    return [ACME_ACCOUNTS if command.agreed or command.eab_kid else CERTIFICATES]
+
+
+def _create_internal_ca(_now: int, state: ClusterState, command: c.CreateInternalCA) -> Admitted:
+    cluster = _cluster(state)
+    created = replace(cluster, internal_ca=command.authority)
+    return [] if cluster.internal_ca else [Put(created, "internal CA created")], c.Result()
+
+
+def _record(_now: int, state: ClusterState, command: c.RecordCertificate) -> Admitted:
+    require_cluster(state)
+    item = command.certificate
+    stored = state.certificates.get(item.id)
+    if item.version != (stored.version if stored else 0):
+        raise OutOfSequence
+    change = Delete("certificate", item.id, "unused") if command.remove else Put(item, "certificate")
+    return [change], c.Result(id=item.id)
+
+
+def _cluster(state: ClusterState) -> Cluster:
+    """Return the cluster object at the feature level of certificates."""
     cluster = require_cluster(state)
-    cluster = replace(cluster, feature_level=max(cluster.feature_level, CERTIFICATES.level))
-    match command:
-        case c.UpdateAcme():
-            return [
-                Put(replace(cluster, acme=_account(state, cluster, command)), "ACME settings")
-            ], c.Result()
-        case c.CreateInternalCA():
-            created = replace(cluster, internal_ca=command.authority)
-            return [] if cluster.internal_ca else [Put(created, "internal CA created")], c.Result()
-        case c.RecordCertificate(certificate=item):
-            stored = state.certificates.get(item.id)
-            if item.version != (stored.version if stored else 0):
-                raise OutOfSequence
-            change = Delete("certificate", item.id, "unused") if command.remove else Put(item, "certificate")
-            return [change], c.Result(id=item.id)
+    return replace(cluster, feature_level=max(cluster.feature_level, CERTIFICATES.level))
 
 
 def _account(state: ClusterState, cluster: Cluster, command: c.UpdateAcme) -> AcmeAccount:
@@ -149,3 +161,10 @@ def _check_bundle(secret: Secret, host: str) -> None:
         raise InvalidArgument(
             f"secret {secret.name} {error}: it must hold the certificate chain of {host} and its key, as PEM"
         ) from None
+
+
+COMMANDS = (
+    Declaration(c.UpdateAcme, _update_acme, feature=_acme_features),
+    Declaration(c.CreateInternalCA, _create_internal_ca, feature=CERTIFICATES),
+    Declaration(c.RecordCertificate, _record, feature=CERTIFICATES, audit=ROUTINE),
+)

@@ -14,6 +14,7 @@ from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan import features
 from swarmpy.plan.admission import limits, network
+from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.disks import settings as disks
@@ -37,7 +38,7 @@ def require_cluster(state: ClusterState) -> Cluster:
     return state.cluster
 
 
-def init(now: int, state: ClusterState, command: InitCluster) -> tuple[list[Change], Result]:
+def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
     """Create the cluster object, its first manager node and the ingress network."""
     if state.cluster is not None:
         raise FailedPrecondition("this cluster is already initialised")
@@ -105,7 +106,7 @@ def validate_spec(text: str) -> None:
         )
 
 
-def update(_now: int, state: ClusterState, command: UpdateCluster) -> tuple[list[Change], Result]:
+def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
     """Admit POST /swarm/update: replace the whole spec, and rotate the tokens for which new values are
     given.
     """
@@ -151,7 +152,7 @@ def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cl
     return replace(cluster, unlock_key=unlock_key, feature_level=level)
 
 
-def add_pools(_now: int, state: ClusterState, command: AddPools) -> tuple[list[Change], Result]:
+def add_pools(_now: int, state: ClusterState, command: AddPools) -> Admitted:
     """Append address pools. Pools are never removed, because networks may have subnets in them."""
     cluster = require_cluster(state)
     if not command.pools:
@@ -204,3 +205,10 @@ def require_node(state: ClusterState, node_id: str) -> Node:
     if node is None:
         raise NotFound(f"node {node_id} not found")
     return node
+
+
+COMMANDS = (
+    Declaration(InitCluster, init),
+    Declaration(UpdateCluster, update),
+    Declaration(AddPools, add_pools),
+)

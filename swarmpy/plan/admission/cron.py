@@ -9,8 +9,10 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.cron import QUEUE, Schedule
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.cron import runs
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 
@@ -44,7 +46,7 @@ def apply_spec(now: int, state: ClusterState, old: Service | None, new: Service)
     return new
 
 
-def run(now: int, state: ClusterState, command: RunJob) -> tuple[list[Change], Result]:
+def run(now: int, state: ClusterState, command: RunJob) -> Admitted:
     """Admit POST /swarmpy/v1/services/{id}/run. The result's ID is the job iteration. Raises ClusterError."""
     service = state.services.get(command.service)
     if service is None:
@@ -84,3 +86,6 @@ def _has_unfinished_task(state: ClusterState, job: Service) -> bool:
         task.desired <= TaskState.RUNNING and task.status.state not in TERMINAL
         for task in state.tasks_of(job.id)
     )
+
+
+COMMANDS = (Declaration(RunJob, run, Permission.OWN_SERVICE, feature=features.JOBS),)

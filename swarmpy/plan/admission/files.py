@@ -16,20 +16,20 @@ from swarmpy.model.kinds import REGISTRY, Kind
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
+from swarmpy.plan import features
 from swarmpy.plan.admission import certificates
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
-
-AdmissionResult = tuple[list[Change], c.Result]
 
 MAX_SPEC_BYTES = 64 * 1024
 """Limit for the name and labels, which must fit in one Raft log entry together with the largest config."""
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,62}[a-zA-Z0-9])?\Z")
 
 
-def create(_now: int, state: ClusterState, command: c.CreateFile) -> AdmissionResult:
+def create(_now: int, state: ClusterState, command: c.CreateFile) -> Admitted:
     """Store the first revision. Raises ClusterError."""
     kind = REGISTRY[command.kind]
     name = _validate(kind, command.spec, command.data).name
@@ -39,7 +39,7 @@ def create(_now: int, state: ClusterState, command: c.CreateFile) -> AdmissionRe
     return [Put(item, f"{kind.name} create")], c.Result(id=item.id)
 
 
-def update(_now: int, state: ClusterState, command: c.UpdateFile) -> AdmissionResult:
+def update(_now: int, state: ClusterState, command: c.UpdateFile) -> Admitted:
     """Replace the labels; as in Swarm, any other change is rejected. Raises ClusterError."""
     kind, item = _find(state, command)
     spec = _validate(kind, command.spec, item.data)
@@ -51,7 +51,7 @@ def update(_now: int, state: ClusterState, command: c.UpdateFile) -> AdmissionRe
     return [Put(labelled, f"{kind.name} update")], c.Result(id=item.id)
 
 
-def revise(now: int, state: ClusterState, command: c.ReviseFile) -> AdmissionResult:
+def revise(now: int, state: ClusterState, command: c.ReviseFile) -> Admitted:
     """Store a new revision and update the services that use it, atomically. Content equal to the current
     revision is not stored again, but services on older revisions are still updated. Raises ClusterError.
     """
@@ -103,7 +103,7 @@ def _update_user(
     return services.update(now, state, command)[0]
 
 
-def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> AdmissionResult:
+def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> Admitted:
     """Delete all revisions, unless a service uses one. Raises ClusterError."""
     kind, item = _find(state, command)
     ids = [revision.id for revision in state.revisions(kind, item.name)]
@@ -155,3 +155,11 @@ def _retarget_spec(kind: Kind[Any], old_ids: set[str], new_id: str, text: str) -
         if reference[f"{prefix}ID"] in old_ids:
             reference[f"{prefix}ID"] = new_id
     return compact_json(spec)
+
+
+COMMANDS = (
+    Declaration(c.CreateFile, create, Permission.NEW_FILE, feature=features.FILES),
+    Declaration(c.UpdateFile, update, Permission.OWN_FILE),
+    Declaration(c.ReviseFile, revise, Permission.OWN_FILE, feature=features.FILES),
+    Declaration(c.RemoveFile, remove, Permission.OWN_FILE),
+)

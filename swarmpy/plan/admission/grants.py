@@ -5,6 +5,8 @@ from __future__ import annotations
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.objects import StackGrants
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.admission.users import check_stack_name
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
@@ -12,7 +14,7 @@ from swarmpy.state.snapshot import ClusterState
 MAX_GRANTS = 200
 
 
-def update(state: ClusterState, command: c.UpdateGrants) -> tuple[list[Change], c.Result]:
+def update(_now: int, state: ClusterState, command: c.UpdateGrants) -> Admitted:
     """Add and remove grants. The stack need not exist. Raises ClusterError."""
     from swarmpy.model import grants
 
@@ -40,3 +42,6 @@ def update(state: ClusterState, command: c.UpdateGrants) -> tuple[list[Change], 
         item = StackGrants(id=stack, grants=tuple(sorted(wanted)))
         changes.append(Put(item, "grants updated") if wanted else Delete("grant", stack, "grants updated"))
     return changes, c.Result(id=stack, warnings=tuple(warnings))
+
+
+COMMANDS = (Declaration(c.UpdateGrants, update, feature=features.USERS),)

@@ -20,34 +20,41 @@ from swarmpy.model.images import (
 )
 from swarmpy.model.objects import Image
 from swarmpy.model.syntax.grammar import short_image
-from swarmpy.plan import images
+from swarmpy.plan import features, images
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.admission.validate import check_image
 from swarmpy.plan.disks import needs
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def admit(now: int, state: ClusterState, command: c.ImageCommand) -> tuple[list[Change], c.Result]:
-    """Return the changes and result of a command on images. Raises ClusterError."""
-    match command:
-        case c.RecordImage(name=""):
-            known = state.images.get(command.image.id)
-            changes = [Put(replace(known, layers=command.image.layers), "image recovered")] if known else []
-            return list(changes), c.Result(id=command.image.id)
-        case c.RecordImage():
-            return [*_record(state, command.image, checked_name(command.name))], c.Result(id=command.image.id)
-        case c.RecordPlatforms():
-            return _record_platforms(state, command, checked_name(command.name))
-        case c.UntagImage():
-            name = checked_name(command.name)
-            if (image := images.find(state, name)) is None:
-                raise NotFound(f"no pushed image is named {name}: see 'swarmpy image ls'")
-            return [_untag(image, name)], c.Result(id=image.id)
-        case c.ExpireImages():
-            return needs.expire_pushed(now, state), c.Result()
-        case c.PruneImages():
-            unused = (image.id for image in images.unused(state, command.ids))
-            return [Delete("image", image_id, "image prune") for image_id in unused], c.Result()
+def _admit_record(_now: int, state: ClusterState, command: c.RecordImage) -> Admitted:
+    result = c.Result(id=command.image.id)
+    if command.name:
+        return [*_record(state, command.image, checked_name(command.name))], result
+    if (known := state.images.get(command.image.id)) is None:
+        return [], result
+    return [Put(replace(known, layers=command.image.layers), "image recovered")], result
+
+
+def _admit_platforms(_now: int, state: ClusterState, command: c.RecordPlatforms) -> Admitted:
+    return _record_platforms(state, command, checked_name(command.name))
+
+
+def _admit_untag(_now: int, state: ClusterState, command: c.UntagImage) -> Admitted:
+    name = checked_name(command.name)
+    if (image := images.find(state, name)) is None:
+        raise NotFound(f"no pushed image is named {name}: see 'swarmpy image ls'")
+    return [_untag(image, name)], c.Result(id=image.id)
+
+
+def _admit_expire(now: int, state: ClusterState, _command: c.ExpireImages) -> Admitted:
+    return needs.expire_pushed(now, state), c.Result()
+
+
+def _admit_prune(_now: int, state: ClusterState, command: c.PruneImages) -> Admitted:
+    unused = (image.id for image in images.unused(state, command.ids))
+    return [Delete("image", image_id, "image prune") for image_id in unused], c.Result()
 
 
 def checked_name(reference: str) -> str:
@@ -72,9 +79,7 @@ def _record(state: ClusterState, image: Image, name: str) -> list[Put]:
     return [recorded] if previous is None or previous is known else [_untag(previous, name), recorded]
 
 
-def _record_platforms(
-    state: ClusterState, command: c.RecordPlatforms, name: str
-) -> tuple[list[Change], c.Result]:
+def _record_platforms(state: ClusterState, command: c.RecordPlatforms, name: str) -> Admitted:
     """Merging happens here, so that concurrent pushes of different platforms all count."""
     image = images.combine(command.images, images.find(state, name) if command.merge else None)
     recorded = {put.item.id: put for put in _record(state, image, name)}
@@ -143,3 +148,12 @@ def _platforms(state: ClusterState, image: Image) -> list[dict[str, str]]:
             fields["Architecture"] = platforms.ARM32 if images.knows_platforms(state) else ""
         listed.append({key: value for key, value in fields.items() if value})
     return listed
+
+
+COMMANDS = (
+    Declaration(c.RecordImage, _admit_record, Permission.OWN_IMAGE_NAME, feature=features.IMAGES),
+    Declaration(c.RecordPlatforms, _admit_platforms, Permission.OWN_IMAGE_NAME, feature=features.PLATFORMS),
+    Declaration(c.UntagImage, _admit_untag, Permission.OWN_IMAGE_NAME),
+    Declaration(c.ExpireImages, _admit_expire, feature=features.DISKS, audit=ROUTINE),
+    Declaration(c.PruneImages, _admit_prune),
+)

@@ -36,14 +36,14 @@ from swarmpy.model.specs import (
     parse_spec,
 )
 from swarmpy.model.specs.network import REMOVED_KEY
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
-
-AdmissionResult = tuple[list[Change], Result]
 
 INGRESS_NAME = "ingress"
 PREDEFINED_NAMES = frozenset({"bridge", "host", "none", "default", "docker_gwbridge"})
@@ -53,7 +53,7 @@ MIN_IPV6_MTU = 1280
 KNOWN_OPTIONS = frozenset({"encrypted", MTU_OPTION, VNI_OPTION})
 
 
-def create(now: int, state: ClusterState, command: CreateNetwork) -> AdmissionResult:
+def create(now: int, state: ClusterState, command: CreateNetwork) -> Admitted:
     """Admit POST /networks/create at cluster time `now` (ns). Raises ClusterError."""
     spec = network_view(command.spec)
     _check_name(spec.name)
@@ -78,7 +78,7 @@ def create(now: int, state: ClusterState, command: CreateNetwork) -> AdmissionRe
     return [Put(network, "network create")], Result(id=network.id, warnings=tuple(warnings))
 
 
-def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> AdmissionResult:
+def remove(_now: int, state: ClusterState, command: RemoveNetwork) -> Admitted:
     """Admit DELETE /networks/{id}. Raises ClusterError if the network is in use. If only stopping tasks use
     it, it is hidden from users immediately and garbage-collected once they have terminated.
     """
@@ -444,3 +444,13 @@ def _check_in_subnet(option: str, address: str, subnet: str) -> None:
         raise InvalidArgument(f"invalid address {address!r} for {option}: must be an IP address") from None
     if not addressing.in_subnet(addressing.strip_prefix(address), subnet):
         raise InvalidArgument(f"no matching subnet for {option} {address}: it must be within {subnet}")
+
+
+def _features(command: CreateNetwork) -> list[features.Feature]:
+    return [features.NODE_NETWORKS] if network_view(command.spec).node_local else []
+
+
+COMMANDS = (
+    Declaration(CreateNetwork, create, Permission.NEW_NETWORK, feature=_features),
+    Declaration(RemoveNetwork, remove, Permission.OWN_NETWORK),
+)

@@ -25,6 +25,7 @@ from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import devices, features
 from swarmpy.plan.admission.cluster import require_cluster, require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
@@ -41,7 +42,7 @@ REVOCATION_GRACE_NS = 7 * 24 * 3600 * 1_000_000_000
 """As in SwarmKit, a removed node stays revoked until a week after its certificate expires."""
 
 
-def join(now: int, state: ClusterState, command: JoinNode) -> tuple[list[Change], Result]:
+def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
     """Add a node whose token has been verified and whose certificate has been issued."""
     cluster = require_cluster(state)
     if command.availability not in AVAILABILITIES:
@@ -116,9 +117,7 @@ def _check_outside_subnets(state: ClusterState, address: str, data_address: str 
                 )
 
 
-def update(
-    now: int, state: ClusterState, command: UpdateNode, voters: Mapping[str, bool]
-) -> tuple[list[Change], Result]:
+def update(now: int, state: ClusterState, command: UpdateNode, voters: Mapping[str, bool]) -> Admitted:
     """Admit POST /nodes/{id}/update. A demotion that would lose quorum is rejected. Demoting a non-voting
     manager, such as any other manager after --force-new-cluster, does not affect quorum.
     """
@@ -172,7 +171,7 @@ def _check_demotion(state: ClusterState, node: Node, voters: Mapping[str, bool])
         )
 
 
-def remove(now: int, state: ClusterState, command: RemoveNode) -> tuple[list[Change], Result]:
+def remove(now: int, state: ClusterState, command: RemoveNode) -> Admitted:
     """Admit DELETE /nodes/{id}: delete the node and revoke its certificates."""
     cluster = require_cluster(state)
     node = require_node(state, command.node)
@@ -190,15 +189,13 @@ def remove(now: int, state: ClusterState, command: RemoveNode) -> tuple[list[Cha
     return [Put(updated, cause), Delete("node", node.id, cause)], Result(id=node.id)
 
 
-def renew_certificate(
-    _now: int, state: ClusterState, command: RenewCertificate
-) -> tuple[list[Change], Result]:
+def renew_certificate(_now: int, state: ClusterState, command: RenewCertificate) -> Admitted:
     """Record a node's new certificate."""
     node = require_node(state, command.node)
     return [Put(replace(node, certificate=command.certificate), "certificate renewed")], Result(id=node.id)
 
 
-def set_role(_now: int, state: ClusterState, command: SetRole) -> tuple[list[Change], Result]:
+def set_role(_now: int, state: ClusterState, command: SetRole) -> Admitted:
     """Record a role or Raft membership change that has been carried out."""
     node = require_node(state, command.node)
     granted_at = node.role_version if command.role is node.role else node.role_requested_at
@@ -211,7 +208,7 @@ def set_role(_now: int, state: ClusterState, command: SetRole) -> tuple[list[Cha
     return [Put(updated, cause)], Result(id=node.id)
 
 
-def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tuple[list[Change], Result]:
+def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admitted:
     """Record the dispatcher's observation of a node. A DOWN node stays DOWN until it is READY again."""
     node = require_node(cluster_state, command.node)
     status, state = node.status, command.state
@@ -244,9 +241,7 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> tupl
     return [Put(updated, command.message or f"observed as {state.api_name}")], Result(id=node.id)
 
 
-def record_host_alive(
-    now: int, state: ClusterState, command: ObserveHostAlive
-) -> tuple[list[Change], Result]:
+def record_host_alive(now: int, state: ClusterState, command: ObserveHostAlive) -> Admitted:
     """Extend the timeout of a suspect or unknown node. A node that is ready or down is unchanged."""
     node = require_node(state, command.node)
     timeout = extended_timeout(now, state, node)
@@ -267,7 +262,7 @@ def _resolve_address(state: ClusterState, node: Node, reported: str) -> str:
     return reported
 
 
-def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -> tuple[list[Change], Result]:
+def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -> Admitted:
     """Record a daemon shutdown. A restarting daemon gets a grace period, because its containers keep running.
     Before a host shutdown they have been stopped, so the node is marked down immediately.
     """
@@ -284,7 +279,7 @@ def record_daemon_exit(now: int, state: ClusterState, command: DaemonStopping) -
     return [Put(replace(node, status=status), MESSAGE_RESTARTING)], Result(id=node.id)
 
 
-def leave(now: int, state: ClusterState, command: LeaveCluster) -> tuple[list[Change], Result]:
+def leave(now: int, state: ClusterState, command: LeaveCluster) -> Admitted:
     """Mark a node that left as down immediately. It stays listed until it is removed."""
     node = require_node(state, command.node)
     status = NodeStatus(state=NodeState.DOWN, message=MESSAGE_LEFT, address=node.status.address, since=now)
@@ -297,3 +292,16 @@ def leave(now: int, state: ClusterState, command: LeaveCluster) -> tuple[list[Ch
 def desired_role(node: Node) -> Role:
     """Return the role requested in the node's spec."""
     return Role.MANAGER if node.view.role == "manager" else Role.WORKER
+
+
+COMMANDS = (
+    Declaration(JoinNode, join),
+    Declaration(UpdateNode, WithVoters(update)),
+    Declaration(RemoveNode, remove),
+    Declaration(RenewCertificate, renew_certificate, audit=ROUTINE),
+    Declaration(SetRole, set_role, audit=ROUTINE),
+    Declaration(ObserveNode, observe, audit=ROUTINE),
+    Declaration(ObserveHostAlive, record_host_alive, audit=ROUTINE),
+    Declaration(DaemonStopping, record_daemon_exit, audit=ROUTINE),
+    Declaration(LeaveCluster, leave, audit=ROUTINE),
+)

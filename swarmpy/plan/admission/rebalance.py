@@ -6,12 +6,14 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RebalanceServices, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.rebalance.progress import RUNNING, is_running
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> tuple[list[Change], Result]:
+def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> Admitted:
     """Admit POST /swarmpy/v1/rebalance. Raises ClusterError. The mover cancels a plan that is out of date."""
     changes: list[Change] = []
     for key, plan in command.plans.items():
@@ -24,3 +26,6 @@ def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> tupl
         status = replace(plan, state=RUNNING, started_at=now)
         changes.append(Put(replace(service, rebalance=status), "service rebalance"))
     return changes, Result()
+
+
+COMMANDS = (Declaration(RebalanceServices, rebalance, feature=features.REBALANCE),)

@@ -10,14 +10,16 @@ from swarmpy.model.commands import RestartService, Result, RunJob
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
+from swarmpy.plan import features
 from swarmpy.plan.admission import cron
 from swarmpy.plan.admission import service as services
+from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.warnings import service_warnings
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def restart(now: int, state: ClusterState, command: RestartService) -> tuple[list[Change], Result]:
+def restart(now: int, state: ClusterState, command: RestartService) -> Admitted:
     """Admit POST /swarmpy/v1/services/{id}/restart at cluster time `now` (ns). Raises ClusterError."""
     service = state.services.get(command.service)
     if service is None:
@@ -59,3 +61,6 @@ def _with_force_update(spec: str, counter: int) -> str:
     raw = parse_spec(spec)
     raw["TaskTemplate"]["ForceUpdate"] = counter
     return compact_json(raw)
+
+
+COMMANDS = (Declaration(RestartService, restart, Permission.OWN_SERVICE, feature=features.RESTARTS),)

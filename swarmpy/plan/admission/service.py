@@ -26,6 +26,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
+from swarmpy.plan import features
 from swarmpy.plan.admission import (
     autoscale,
     cron,
@@ -38,6 +39,7 @@ from swarmpy.plan.admission import (
     validate,
     volume_changes,
 )
+from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -50,16 +52,14 @@ from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating
 from swarmpy.plan.volumes import affinity
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 
-AdmissionResult = tuple[list[Change], Result]
 
-
-def create(now: int, state: ClusterState, command: CreateService) -> AdmissionResult:
+def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     raw = normalise(parse_spec(command.spec), command.fallback_name)
     images.pin(state, raw)
@@ -91,7 +91,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> AdmissionRe
     )
 
 
-def update(now: int, state: ClusterState, command: UpdateService) -> AdmissionResult:
+def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     """Admit POST /services/{id}/update at cluster time `now` (ns). Raises ClusterError.
 
     The spec version changes only with the task template or the endpoint, so scaling, labels and update
@@ -286,7 +286,7 @@ def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:
     return service.update if is_paused and is_template_dirty(service, *spec_parts(spec)) is False else None
 
 
-def remove(now: int, state: ClusterState, command: RemoveService) -> AdmissionResult:
+def remove(now: int, state: ClusterState, command: RemoveService) -> Admitted:
     """Admit DELETE /services/{id}. The planners remove the tasks. Raises NotFound."""
     service = _require_service(state, command.service)
     return [Delete("service", service.id, "service remove")], Result(id=service.id)
@@ -505,3 +505,14 @@ def _roll_back(now: int, service: Service) -> Service:
         previous_auth=service.auth,
         update=UpdateStatus(state="rollback_started", started_at=now, message="manually requested rollback"),
     )
+
+
+def _features(command: CreateService | UpdateService) -> list[features.Feature]:
+    return features.used_by_service(service_view(command.spec))
+
+
+COMMANDS = (
+    Declaration(CreateService, create, Permission.NEW_SERVICE, feature=_features),
+    Declaration(UpdateService, update, Permission.OWN_SERVICE, feature=_features),
+    Declaration(RemoveService, remove, Permission.OWN_SERVICE),
+)

@@ -11,7 +11,8 @@ from swarmpy.model.labels import cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.features import ISOLATED_SNAPSHOTS, SNAPSHOTS
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.features import ISOLATED_SNAPSHOTS, SNAPSHOTS, VERIFY_WEEKS, Feature
 from swarmpy.plan.snapshots import isolation
 from swarmpy.plan.snapshots.schedule import history, settings_of
 from swarmpy.state.changes import Change, Delete, Put
@@ -29,18 +30,29 @@ SUSPENDED = (
 )
 
 
-def admit(state: ClusterState, command: c.SnapshotCommand) -> tuple[list[Change], c.Result]:
-    """Admit a command. Raises ClusterError."""
-    match command:
-        case c.ConfigureSnapshots():
-            return _configure(state, command.settings), c.Result()
-        case c.StartSnapshot():
-            return _start(state, command.snapshot)
-        case c.RecordSnapshot():
-            return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
-        case c.IsolateSnapshots():
-            settings = settings_of(state)
-            return _configure(state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
+def _admit_configure(_now: int, state: ClusterState, command: c.ConfigureSnapshots) -> Admitted:
+    return _configure(state, command.settings), c.Result()
+
+
+def _settings_features(command: c.ConfigureSnapshots) -> list[Feature]:
+    if command.settings and command.settings.verify_weeks:
+        return [VERIFY_WEEKS]
+    if command.settings and command.settings.legacy_nodes is not None:
+        return [ISOLATED_SNAPSHOTS]
+    return [SNAPSHOTS]
+
+
+def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
+    return _start(state, command.snapshot)
+
+
+def _admit_record(_now: int, state: ClusterState, command: c.RecordSnapshot) -> Admitted:
+    return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
+
+
+def _admit_isolate(_now: int, state: ClusterState, _command: c.IsolateSnapshots) -> Admitted:
+    settings = settings_of(state)
+    return _configure(state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
 
 
 def check_settings(settings: SnapshotSettings) -> None:
@@ -98,7 +110,7 @@ def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[C
     return changes
 
 
-def _start(state: ClusterState, snapshot: Snapshot) -> tuple[list[Change], c.Result]:
+def _start(state: ClusterState, snapshot: Snapshot) -> Admitted:
     """A request joins one that has not begun. A running one has older data than the caller expects."""
     if (settings := settings_of(state)) is None:
         raise FailedPrecondition(NOT_CONFIGURED)
@@ -132,3 +144,11 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
         elif other.volumes and snapshot.restic_id:
             changes.append(Put(replace(other, volumes=()), "superseded"))
     return changes
+
+
+COMMANDS = (
+    Declaration(c.ConfigureSnapshots, _admit_configure, feature=_settings_features),
+    Declaration(c.StartSnapshot, _admit_start, feature=SNAPSHOTS, audit=ROUTINE),
+    Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
+    Declaration(c.IsolateSnapshots, _admit_isolate, feature=ISOLATED_SNAPSHOTS),
+)

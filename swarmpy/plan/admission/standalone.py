@@ -10,16 +10,15 @@ from msgspec.structs import replace
 from swarmpy.model.commands import AttachContainer, DetachContainer, Result
 from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.objects import Attachment, StandaloneContainer
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import addresses
 from swarmpy.plan.lookup import references
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
-AdmissionResult = tuple[list[Change], Result]
 
-
-def attach(now: int, state: ClusterState, command: AttachContainer) -> AdmissionResult:
+def attach(now: int, state: ClusterState, command: AttachContainer) -> Admitted:
     """Attach the container to all requested networks, or to none. Raises ClusterError."""
     if command.node not in state.nodes:
         raise NotFound(f"node {command.node} not found")
@@ -61,7 +60,7 @@ def attach(now: int, state: ClusterState, command: AttachContainer) -> Admission
     return changes, Result(id=standalone.id)
 
 
-def detach(_now: int, state: ClusterState, command: DetachContainer) -> AdmissionResult:
+def detach(_now: int, state: ClusterState, command: DetachContainer) -> Admitted:
     """Detach the container from the given networks, or from all if none are given. Raises ClusterError."""
     existing = state.standalone_containers.get(command.id)
     if existing is None:
@@ -78,3 +77,9 @@ def detach(_now: int, state: ClusterState, command: DetachContainer) -> Admissio
     if remaining == existing.networks:
         return [], Result(id=existing.id)
     return [Put(replace(existing, networks=remaining), "network detach")], Result(id=existing.id)
+
+
+COMMANDS = (
+    Declaration(AttachContainer, attach, audit=ROUTINE),
+    Declaration(DetachContainer, detach, audit=ROUTINE),
+)

@@ -20,6 +20,7 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
 from swarmpy.model.objects import Task, TaskStatus
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
@@ -39,7 +40,7 @@ MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
 
 
-def report(now: int, state: ClusterState, command: ReportTasks) -> tuple[list[Change], Result]:
+def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
     """Return the task changes for a status report."""
     changes: list[Change] = []
     missed: list[tuple[Task, tuple[str, ...]]] = []
@@ -123,3 +124,6 @@ def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
         status = replace(status, state=TaskState.SHUTDOWN)
     ran_for = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
     return replace(task, status=status, state_since=now, ran_for=ran_for)
+
+
+COMMANDS = (Declaration(ReportTasks, report, audit=ROUTINE),)

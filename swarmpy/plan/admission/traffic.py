@@ -6,12 +6,14 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import JudgeUpdate, Result
 from swarmpy.model.errors import OutOfSequence
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.update_failures import UPDATING, fail_update
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def admit(now: int, state: ClusterState, command: JudgeUpdate) -> tuple[list[Change], Result]:
+def admit(now: int, state: ClusterState, command: JudgeUpdate) -> Admitted:
     """Record the verdict, or fail the update. Raises OutOfSequence if it is about an earlier update."""
     service, check = state.services.get(command.service), command.check
     if service is None or service.spec_version != check.spec_version:
@@ -26,3 +28,6 @@ def admit(now: int, state: ClusterState, command: JudgeUpdate) -> tuple[list[Cha
         raise OutOfSequence
     plan = fail_update(now, state, judged, f"because {check.reason}")
     return list(plan.changes), Result(id=service.id)
+
+
+COMMANDS = (Declaration(JudgeUpdate, admit, feature=features.TRAFFIC_CHECKS, audit=ROUTINE),)

@@ -20,6 +20,7 @@ from swarmpy.model.kinds import USER
 from swarmpy.model.objects import ApiListener, Credential, User
 from swarmpy.plan.access.roles import USER_GRANTS
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.features import USERS
 from swarmpy.plan.network import host_conflicts
@@ -45,24 +46,35 @@ def calling_user(state: ClusterState, caller: Caller | None) -> User | None:
     return user
 
 
-def admit(state: ClusterState, command: c.UserCommand) -> tuple[list[Change], c.Result]:
-    """Admit a command. Raises ClusterError."""
-    if isinstance(command, c.UpdateApi):
-        revoked = (replace(user, credentials=(), hosts=()) for user in state.users if command.rotate)
-        return [_update_api(state, command), *(Put(user, "API root rotated") for user in revoked)], c.Result()
-    if isinstance(command, c.CreateUser):
-        user = command.user
-        if state.named(USER, user.name) is not None:
-            raise AlreadyExists(f"user {user.name} already exists: 'swarmpy user rotate' replaces its token")
-        if len(state.users) >= MAX_USERS:
-            raise FailedPrecondition(f"the cluster has {MAX_USERS} users, which is the limit: remove some")
-        return [Put(_checked(user), "user created")], c.Result(id=user.id)
-    if (found := state.users.get(command.id)) is None:
-        raise NotFound(f"user {command.id} not found")
-    if isinstance(command, c.RemoveUser):
-        return [Delete("user", found.id, "user removed")], c.Result(id=found.id)
+def _update_listener(_now: int, state: ClusterState, command: c.UpdateApi) -> Admitted:
+    revoked = (replace(user, credentials=(), hosts=()) for user in state.users if command.rotate)
+    return [_update_api(state, command), *(Put(user, "API root rotated") for user in revoked)], c.Result()
+
+
+def _create(_now: int, state: ClusterState, command: c.CreateUser) -> Admitted:
+    user = command.user
+    if state.named(USER, user.name) is not None:
+        raise AlreadyExists(f"user {user.name} already exists: 'swarmpy user rotate' replaces its token")
+    if len(state.users) >= MAX_USERS:
+        raise FailedPrecondition(f"the cluster has {MAX_USERS} users, which is the limit: remove some")
+    return [Put(_checked(user), "user created")], c.Result(id=user.id)
+
+
+def _update(_now: int, state: ClusterState, command: c.UpdateUser) -> Admitted:
+    found = _find(state, command.id)
     updated = _checked(_updated(found, command))
     return [] if updated == found else [Put(updated, "user updated")], c.Result(id=found.id)
+
+
+def _remove(_now: int, state: ClusterState, command: c.RemoveUser) -> Admitted:
+    found = _find(state, command.id)
+    return [Delete("user", found.id, "user removed")], c.Result(id=found.id)
+
+
+def _find(state: ClusterState, key: str) -> User:
+    if (found := state.users.get(key)) is None:
+        raise NotFound(f"user {key} not found")
+    return found
 
 
 def _updated(user: User, command: c.UpdateUser) -> User:
@@ -172,3 +184,11 @@ def _port_user(state: ClusterState, number: int) -> str:
                 return f"published by service {service.name}"
     managers = [(node, usage) for node, usage in host_conflicts.hosts_of(state) if node.manager_address]
     return host_conflicts.listener_conflict(managers, number)
+
+
+COMMANDS = (
+    Declaration(c.UpdateApi, _update_listener, feature=USERS),
+    Declaration(c.CreateUser, _create, feature=USERS),
+    Declaration(c.UpdateUser, _update),
+    Declaration(c.RemoveUser, _remove),
+)

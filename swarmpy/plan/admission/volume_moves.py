@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.commands import CancelMove, MoveCommand, MoveVolume, ReportMove, Result
+from swarmpy.model.commands import CancelMove, MoveVolume, ReportMove, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.objects import VolumeMove
+from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.volumes.mounts import is_moving, new_volume, node_name
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.changes import Change, Put
@@ -17,18 +19,7 @@ MAX_TEXT = 1000
 """Characters that are stored of a message from a node."""
 
 
-def admit(now: int, state: ClusterState, command: MoveCommand) -> tuple[list[Change], Result]:
-    """Admit a command at cluster time `now` (ns). Raises ClusterError."""
-    match command:
-        case MoveVolume():
-            return _request(now, state, command)
-        case CancelMove():
-            return _cancel(state, command), Result()
-        case ReportMove():
-            return _report(now, state, command.move), Result()
-
-
-def _request(now: int, state: ClusterState, command: MoveVolume) -> tuple[list[Change], Result]:
+def _request(now: int, state: ClusterState, command: MoveVolume) -> Admitted:
     """A request replaces a planner's move, because the user has chosen a target."""
     require_node(state, command.node_id)
     check_move(state, command.name, command.node_id, command.target)
@@ -52,7 +43,7 @@ def _request(now: int, state: ClusterState, command: MoveVolume) -> tuple[list[C
     return [Put(volume, "volume move") for volume in moving], Result(id=move.id)
 
 
-def _cancel(state: ClusterState, command: CancelMove) -> list[Change]:
+def _cancel(_now: int, state: ClusterState, command: CancelMove) -> Admitted:
     copies = (item for item in state.volumes_named(command.name) if command.node_id in ("", item.node_id))
     moves = {item.move.id: item.move for item in copies if item.move is not None and is_moving(item)}
     if not moves:
@@ -63,13 +54,14 @@ def _cancel(state: ClusterState, command: CancelMove) -> list[Change]:
             "there, undo the drain or the constraint"
         )
     volumes = (item for item in state.moving_volumes() if item.move is not None and item.move.id in moves)
-    return [Put(replace(volume, move=None), "volume move cancelled") for volume in volumes]
+    return [Put(replace(volume, move=None), "volume move cancelled") for volume in volumes], Result()
 
 
-def _report(now: int, state: ClusterState, move: VolumeMove) -> list[Change]:
+def _report(now: int, state: ClusterState, command: ReportMove) -> Admitted:
     """Before its data is replaced, the target is recorded as an old copy: if the move then fails, the tasks
     go on writing to the source.
     """
+    move = command.move
     changes: list[Change] = []
     for volume in state.moving_volumes():
         if volume.move is None or volume.move.id != move.id:
@@ -87,4 +79,11 @@ def _report(now: int, state: ClusterState, move: VolumeMove) -> list[Change]:
             changes.append(Put(stale, "a move replaces its data"))
     if not changes:
         raise FailedPrecondition("the move was cancelled")
-    return changes
+    return changes, Result()
+
+
+COMMANDS = (
+    Declaration(MoveVolume, _request, Permission.OWN_VOLUME, feature=features.VOLUME_MOVES, audit=ROUTINE),
+    Declaration(CancelMove, _cancel, Permission.OWN_VOLUME, audit=ROUTINE),
+    Declaration(ReportMove, _report, audit=ROUTINE),
+)

@@ -8,14 +8,16 @@ from swarmpy.model.commands import (
     AdvanceRestores,
     CancelRestore,
     ReportRestore,
-    RestoreCommand,
     RestoreVolumes,
+    Result,
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
 from swarmpy.plan import features
 from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.volume_moves import MAX_TEXT
+from swarmpy.plan.admission.volumes import require_hold
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import restore_planner
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
@@ -25,17 +27,28 @@ from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 
-def admit(now: int, state: ClusterState, command: RestoreCommand) -> list[Change]:
-    """Admit a command at cluster time `now` (ns). Raises ClusterError."""
-    match command:
-        case RestoreVolumes():
-            return _request(now, state, command)
-        case CancelRestore():
-            return _cancel(state, command)
-        case AdvanceRestores():
-            return list(restore_planner.plan(now, state).changes)
-        case ReportRestore():
-            return [_report(now, state, command)]
+def _admit_request(now: int, state: ClusterState, command: RestoreVolumes) -> Admitted:
+    return _request(now, state, command), Result()
+
+
+def _admit_cancel(_now: int, state: ClusterState, command: CancelRestore) -> Admitted:
+    return _cancel(state, command), Result()
+
+
+def _admit_advance(now: int, state: ClusterState, _command: AdvanceRestores) -> Admitted:
+    return list(restore_planner.plan(now, state).changes), Result()
+
+
+def _admit_report(now: int, state: ClusterState, command: ReportRestore) -> Admitted:
+    if not command.holder:
+        return [_report(now, state, command)], Result()
+    require_hold(now, state, command.restore.name, command.restore.target, command.holder)
+    return complete(state, command), Result()
+
+
+def _features(command: RestoreVolumes) -> list[features.Feature]:
+    is_isolated = any(restore.directory for restore in command.restores.values())
+    return [features.ISOLATED_SNAPSHOTS if is_isolated else features.VOLUME_RESTORES]
 
 
 def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
@@ -161,3 +174,11 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     # They have waited for this data, so they go to it whatever their affinity.
     following = (replace(task, after_hold=True) for task in waiting if mounts_volume(state, task, new))
     return [*changes, *(Put(task, cause) for task in following)]
+
+
+COMMANDS = (
+    Declaration(RestoreVolumes, _admit_request, feature=_features, audit=ROUTINE),
+    Declaration(CancelRestore, _admit_cancel, feature=features.VOLUME_RESTORES, audit=ROUTINE),
+    Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
+    Declaration(ReportRestore, _admit_report, audit=ROUTINE),
+)

@@ -5,27 +5,19 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.commands import (
-    AdvanceRestores,
-    CancelMove,
-    CancelRestore,
     ForgetVolume,
     HoldVolume,
-    MoveVolume,
     RecordVolume,
     ReleaseVolume,
-    ReportMove,
-    ReportRestore,
     ReportSurvey,
-    RestoreVolumes,
     Result,
-    VolumeCommand,
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import features
-from swarmpy.plan.admission import volume_moves, volume_restores
 from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import survey
 from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
@@ -40,27 +32,25 @@ MAX_TTL = 3600 * SECOND
 """The longest lease, which bounds the outage after its holder dies."""
 
 
-def admit(now: int, state: ClusterState, command: VolumeCommand) -> tuple[list[Change], Result]:
-    """Admit a volume command at cluster time `now` (ns). Raises ClusterError."""
-    match command:
-        case HoldVolume():
-            changes = _hold(now, state, command)
-        case ReleaseVolume():
-            changes = _commit_move(now, state, command) if command.moved_to else _release(state, command)
-        case RecordVolume():
-            changes = _record(state, command)
-        case ForgetVolume():
-            changes = _forget(now, state, command)
-        case MoveVolume() | CancelMove() | ReportMove():
-            return volume_moves.admit(now, state, command)
-        case ReportRestore() if command.holder:
-            _require_hold(now, state, command.restore.name, command.restore.target, command.holder)
-            return volume_restores.complete(state, command), Result()
-        case RestoreVolumes() | CancelRestore() | AdvanceRestores() | ReportRestore():
-            return volume_restores.admit(now, state, command), Result()
-        case ReportSurvey():
-            return survey.admit(state, command), Result()
+def _admit_hold(now: int, state: ClusterState, command: HoldVolume) -> Admitted:
+    return _hold(now, state, command), Result(id=command.node_id)
+
+
+def _admit_release(now: int, state: ClusterState, command: ReleaseVolume) -> Admitted:
+    changes = _commit_move(now, state, command) if command.moved_to else _release(state, command)
     return changes, Result(id=command.node_id)
+
+
+def _admit_record(_now: int, state: ClusterState, command: RecordVolume) -> Admitted:
+    return _record(state, command), Result(id=command.node_id)
+
+
+def _admit_forget(now: int, state: ClusterState, command: ForgetVolume) -> Admitted:
+    return _forget(now, state, command), Result(id=command.node_id)
+
+
+def _admit_survey(_now: int, state: ClusterState, command: ReportSurvey) -> Admitted:
+    return survey.admit(state, command), Result()
 
 
 def _hold(now: int, state: ClusterState, command: HoldVolume) -> list[Change]:
@@ -68,7 +58,7 @@ def _hold(now: int, state: ClusterState, command: HoldVolume) -> list[Change]:
     if not (command.name and command.holder and 0 < command.ttl <= MAX_TTL):
         raise InvalidArgument("a volume hold needs a volume name, a holder and a duration of at most 1 hour")
     if command.renew:
-        _require_hold(now, state, command.name, command.node_id, command.holder)
+        require_hold(now, state, command.name, command.node_id, command.holder)
     volume = state.volume_on(command.name, command.node_id) or replace(
         new_volume(state, command.name, command.node_id), provisional=True
     )
@@ -85,7 +75,8 @@ def _check_not_held(now: int, volume: Volume, holder: str) -> None:
         )
 
 
-def _require_hold(now: int, state: ClusterState, name: str, node_id: str, holder: str) -> Volume:
+def require_hold(now: int, state: ClusterState, name: str, node_id: str, holder: str) -> Volume:
+    """Return the volume. Raises FailedPrecondition unless `holder` has its lease."""
     volume = state.volume_on(name, node_id)
     if volume is None or volume.hold is None or volume.hold.holder != holder or volume.hold.until <= now:
         raise FailedPrecondition(
@@ -108,7 +99,7 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
     source, target = command.node_id, command.moved_to
     changes: list[Change] = []
     for name in command.names:
-        old = _require_hold(now, state, name, source, command.holder)
+        old = require_hold(now, state, name, source, command.holder)
         if not is_quiesced(state, name, source):
             raise FailedPrecondition(f"volume {name} cannot move yet: a task that uses it has not stopped")
         if missing := sorted(set(volumes_moving_with(state, name, source)) - set(command.names)):
@@ -228,3 +219,12 @@ def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change
         if item.moved_to == volume.node_id
     ]
     return [Delete("volume", volume.id, "volume rm"), *(Put(item, "volume rm") for item in earlier)]
+
+
+COMMANDS = (
+    Declaration(HoldVolume, _admit_hold, Permission.OWN_VOLUME, feature=features.VOLUMES, audit=ROUTINE),
+    Declaration(ReleaseVolume, _admit_release, Permission.OWN_VOLUME, audit=ROUTINE),
+    Declaration(RecordVolume, _admit_record, Permission.OWN_VOLUME, feature=features.VOLUMES, audit=ROUTINE),
+    Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
+    Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
+)

@@ -21,10 +21,11 @@ from swarmpy.model.commands import ConfirmRotation, Result
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.objects import Cluster, Node, RootRotation
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.features import CA_ROTATION, VERSIONS, node_level
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.snapshot import ClusterState
 
 PHASES = ("trust", "issue", "retire")
@@ -131,7 +132,7 @@ def check_join(cluster: Cluster, node: Node) -> None:
         )
 
 
-def confirm(_now: int, state: ClusterState, command: ConfirmRotation) -> tuple[list[Change], Result]:
+def confirm(_now: int, state: ClusterState, command: ConfirmRotation) -> Admitted:
     """Record that a node has completed the current phase. Any other confirmation changes nothing."""
     cluster, result = state.cluster, Result(id=command.node)
     if cluster is None or (rotation := cluster.root_rotation) is None or command.step != step_id(rotation):
@@ -170,3 +171,6 @@ def _retire(cluster: Cluster, rotation: RootRotation) -> Cluster:
 
 def _names(nodes: list[Node]) -> str:
     return ", ".join(node.hostname for node in nodes)
+
+
+COMMANDS = (Declaration(ConfirmRotation, confirm, audit=ROUTINE),)

@@ -13,7 +13,9 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from swarmpy.model.kinds import RECEIVER
 from swarmpy.model.objects import Alert, Notification, Receiver
 from swarmpy.model.specs import SECOND
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.plan import features
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.snapshot import ClusterState
 
 MAX_RECEIVERS = 20
@@ -30,25 +32,44 @@ def backoff(failures: int) -> int:
     return min(MIN_BACKOFF << min(failures - 1, 16), MAX_BACKOFF)
 
 
-def admit(now: int, state: ClusterState, command: c.ReceiverCommand) -> tuple[list[Change], c.Result]:
-    """Admit a command. Raises ClusterError."""
-    if isinstance(command, c.AddReceiver):
-        return [Put(_added(state, command.receiver), "receiver added")], c.Result(id=command.receiver.id)
-    if isinstance(command, c.RecordOutage):
-        unaware = (item for item in state.receivers if max(item.last_outage, item.created_at) < command.since)
-        return [Put(_with_outage(item, command), "quorum was lost") for item in unaware], c.Result()
-    if (receiver := state.receivers.get(command.id)) is None:
+def _add(_now: int, state: ClusterState, command: c.AddReceiver) -> Admitted:
+    return [Put(_added(state, command.receiver), "receiver added")], c.Result(id=command.receiver.id)
+
+
+def _remove(_now: int, state: ClusterState, command: c.RemoveReceiver) -> Admitted:
+    receiver = _find(state, command.id)
+    return [Delete("receiver", receiver.id, "receiver removed")], c.Result(id=receiver.id)
+
+
+def _record_alerts(_now: int, state: ClusterState, command: c.RecordAlerts) -> Admitted:
+    receiver = _find(state, command.id, command.version)
+    return _store(receiver, _queued(replace(receiver, alerts=command.alerts), command.messages))
+
+
+def _claim_delivery(now: int, state: ClusterState, command: c.ClaimDelivery) -> Admitted:
+    receiver = _find(state, command.id, command.version)
+    return _store(receiver, replace(receiver, sender=command.sender, attempt_at=now))
+
+
+def _record_delivery(now: int, state: ClusterState, command: c.RecordDelivery) -> Admitted:
+    receiver = _find(state, command.id)
+    return _store(receiver, _after_delivery(now, receiver, command))
+
+
+def _record_outage(_now: int, state: ClusterState, command: c.RecordOutage) -> Admitted:
+    unaware = (item for item in state.receivers if max(item.last_outage, item.created_at) < command.since)
+    return [Put(_with_outage(item, command), "quorum was lost") for item in unaware], c.Result()
+
+
+def _find(state: ClusterState, key: str, version: int | None = None) -> Receiver:
+    if (receiver := state.receivers.get(key)) is None:
         raise NotFound("no such receiver: see 'swarmpy notify ls'")
-    if isinstance(command, c.RemoveReceiver):
-        return [Delete("receiver", receiver.id, "receiver removed")], c.Result(id=receiver.id)
-    if isinstance(command, c.RecordDelivery):
-        changed = _after_delivery(now, receiver, command)
-    elif command.version != receiver.version:
+    if version not in (None, receiver.version):
         raise OutOfSequence
-    elif isinstance(command, c.ClaimDelivery):
-        changed = replace(receiver, sender=command.sender, attempt_at=now)
-    else:
-        changed = _queued(replace(receiver, alerts=command.alerts), command.messages)
+    return receiver
+
+
+def _store(receiver: Receiver, changed: Receiver) -> Admitted:
     return [] if changed == receiver else [Put(changed, "notifications")], c.Result(id=receiver.id)
 
 
@@ -93,3 +114,13 @@ def _with_outage(receiver: Receiver, command: c.RecordOutage) -> Receiver:
     alert = Alert(key=LOST_QUORUM, name="quorum", critical=True, since=command.since)
     receiver = replace(receiver, alerts=tuple(sorted((*receiver.alerts, alert), key=lambda item: item.key)))
     return receiver if receiver.id in command.told else _queued(receiver, [command.message])
+
+
+COMMANDS = (
+    Declaration(c.AddReceiver, _add, feature=features.NOTIFICATIONS),
+    Declaration(c.RemoveReceiver, _remove),
+    Declaration(c.RecordAlerts, _record_alerts, audit=ROUTINE),
+    Declaration(c.ClaimDelivery, _claim_delivery, audit=ROUTINE),
+    Declaration(c.RecordDelivery, _record_delivery, audit=ROUTINE),
+    Declaration(c.RecordOutage, _record_outage, audit=ROUTINE),
+)

@@ -1,15 +1,13 @@
-"""Admission as the leader does it: that of plan/admission, plus releases, which are made of its commands."""
+"""Admission of releases, which are made of other commands, and the record of commands outside a release."""
 
 from __future__ import annotations
-
-from collections.abc import Mapping
 
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.plan import features
-from swarmpy.plan.access import admission as access
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.admission.users import calling_user
 from swarmpy.plan.releases import execution, recording
 from swarmpy.plan.releases.ledger import Ledger
@@ -17,36 +15,41 @@ from swarmpy.state.changes import Change
 from swarmpy.state.snapshot import ClusterState
 
 
-def admit(
-    now: int,
-    state: ClusterState,
-    command: c.AnyCommand,
-    voters: Mapping[str, bool],
-    caller: Caller | None = None,
-) -> tuple[list[Change], c.Result]:
-    """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError.
-
-    Other commands are recorded only once the cluster uses the feature level of releases, so that an ordinary
-    update never rules out a downgrade.
-    """
+def _start(now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None) -> Admitted:
     user = calling_user(state, caller)
-    if isinstance(command, c.StartRelease | c.AdvanceRelease):
-        access.check(state, user, command)
+    author = recording.author_of(state, caller)
+    release = replace(command.release, author=author, user_id=user.id if user else "")
     ledger = Ledger(now, state)
-    if isinstance(command, c.StartRelease):
-        ledger.apply(features.require(state, [features.RELEASES]))
-        release = replace(
-            command.release, author=recording.author_of(state, caller), user_id=user.id if user else ""
-        )
-        execution.start(ledger, release, command.follows)
-        return ledger.changes, c.Result(id=release.id)
-    if isinstance(command, c.AdvanceRelease):
-        if (found := state.releases.get(command.id)) is not None and found.state == "running":
-            execution.advance(ledger, found)
-        return ledger.changes, c.Result(id=command.id)
-    changes, result = access.admit(now, state, command, voters, user)
+    execution.start(ledger, release, command.follows)
+    return ledger.changes, c.Result(id=release.id)
+
+
+def _advance(now: int, state: ClusterState, command: c.AdvanceRelease, _caller: Caller | None) -> Admitted:
+    ledger = Ledger(now, state)
+    if (found := state.releases.get(command.id)) is not None and found.state == "running":
+        execution.advance(ledger, found)
+    return ledger.changes, c.Result(id=command.id)
+
+
+def with_record(
+    now: int, state: ClusterState, command: c.AnyCommand, changes: list[Change], caller: Caller | None
+) -> list[Change]:
+    """Return the changes of a command that is no step of a release, with those that record it as one.
+
+    Commands are recorded only once the cluster uses the feature level of releases, so that an ordinary update
+    never rules out a downgrade.
+    """
     if not isinstance(command, recording.RECORDED) or not features.is_in_use(state, features.RELEASES):
-        return changes, result
+        return changes
+    ledger = Ledger(now, state)
     if isinstance(command, c.RemoveService):
         recording.cancel_steps(ledger, state.services[command.service])
-    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)], result
+    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)]
+
+
+COMMANDS = (
+    Declaration(
+        c.StartRelease, Compound(_start), Permission.OWN_STACK, feature=features.RELEASES, audit=ROUTINE
+    ),
+    Declaration(c.AdvanceRelease, Compound(_advance), audit=ROUTINE),
+)

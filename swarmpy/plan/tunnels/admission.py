@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.network import addressing
 from swarmpy.model.network.tunnels import DEFAULT_PORT, MAX_MTU, MIN_MTU, Tunnel, UnderlaySpec, WireGuard
@@ -17,22 +16,6 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.snapshot import ClusterState
 
 NOT_IN_USE = "this cluster does not use WireGuard: run 'swarmpy swarm update --underlay wireguard' first"
-
-
-def admit(
-    now: int, state: ClusterState, cluster: Cluster, command: c.TunnelCommand
-) -> tuple[list[Change], c.Result]:
-    """Admit a command. Raises ClusterError."""
-    match command:
-        case c.UpdateUnderlay():
-            changes = _update(now, state, cluster, command.spec)
-        case c.RotateTunnelKeys() if cluster.wireguard is None:
-            raise FailedPrecondition(NOT_IN_USE)
-        case c.RotateTunnelKeys():
-            changes = retire_keys(state)
-        case c.ReportTunnels():
-            changes = follow_reports(now, state, command.reports)
-    return changes, c.Result(id=cluster.id)
 
 
 def follow_reports(now: int, state: ClusterState, reports: paths.Reports) -> list[Change]:
@@ -79,7 +62,8 @@ def _mtu(mtu: int) -> int:
     return mtu
 
 
-def _update(now: int, state: ClusterState, cluster: Cluster, spec: UnderlaySpec) -> list[Change]:
+def update(now: int, state: ClusterState, cluster: Cluster, spec: UnderlaySpec) -> list[Change]:
+    """Return the changes for new underlay settings. Raises ClusterError."""
     current, change = cluster.wireguard, cluster.underlay_change
     if change is not None and not change.errors:
         if spec == UnderlaySpec(mode=change.target):

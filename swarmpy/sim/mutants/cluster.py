@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Callable
 from typing import Any
 
@@ -12,11 +13,12 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.session import Session
 from swarmpy.manager.control import ManagerControl
 from swarmpy.model import messages as m
-from swarmpy.model.commands import AnyCommand, Result, UpdateService
+from swarmpy.model.commands import AnyCommand, Command, Result, UpdateService
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.admission import service
+from swarmpy.plan.admission.declaration import CommandTable, Declaration
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
@@ -101,13 +103,17 @@ def _timeout_reports_failure() -> list[Patch]:
 
 @bug("overwrites", "service updates skip the version check", scenario="cluster")
 def _overwrites() -> list[Patch]:
-    update = service.update
+    find = CommandTable.find
 
     def mutated(now: int, state: ClusterState, command: UpdateService) -> Any:
         known = state.services.get(command.service)
-        return update(now, state, replace(command, version=known.version) if known else command)
+        return service.update(now, state, replace(command, version=known.version) if known else command)
 
-    return [(service, "update", mutated)]
+    def find_mutated(table: CommandTable, command: Command) -> Declaration[Any]:
+        found = find(table, command)
+        return dataclasses.replace(found, admit=mutated) if isinstance(command, UpdateService) else found
+
+    return [(CommandTable, "find", find_mutated)]
 
 
 @bug("speaks-for-nodes", "the leader marks tasks of a removed node as failed", scenario="cluster")

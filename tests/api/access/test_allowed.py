@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 
 from swarmpy.api.routes import Target
+from swarmpy.plan.admission.declaration import Permission
+from swarmpy.plan.commands import COMMANDS
 from tests.api.conftest import Rig
 
 ROUTES = {
@@ -128,6 +130,35 @@ ROUTES = {
     },
 }
 """The routes, by the action that they need and the target that is checked."""
+
+DEPLOYER_COMMANDS = {
+    Permission.NEW_SERVICE: {"create-service"},
+    Permission.OWN_SERVICE: {"update-service", "remove-service", "restart-service", "run-job"},
+    Permission.OWN_SERVICES: {"control-update"},
+    Permission.NEW_NETWORK: {"create-network"},
+    Permission.OWN_NETWORK: {"remove-network"},
+    Permission.NEW_FILE: {"create-file"},
+    Permission.OWN_FILE: {"update-file", "revise-file", "remove-file"},
+    Permission.OWN_VOLUME: {
+        "hold-volume",
+        "release-volume",
+        "record-volume",
+        "forget-volume",
+        "move-volume",
+        "cancel-move",
+    },
+    Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
+    Permission.OWN_STACK: {"start-release"},
+}
+"""A viewer may send none."""
+
+
+def test_commands() -> None:
+    declared = defaultdict(set)
+    for one in COMMANDS:
+        if one.permission is not Permission.ADMIN:
+            declared[one.permission].add(one.command.__struct_config__.tag)
+    assert declared == DEPLOYER_COMMANDS
 
 
 async def test_routes(rig: Rig) -> None:

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import get_args
 
 from msgspec import inspect
 
 from swarmpy.api.access import routes
 from swarmpy.api.routes import Target
 from swarmpy.model import grants
-from swarmpy.model.commands import AnyCommand
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec
 from swarmpy.plan.access import commands, fields, view
+from swarmpy.plan.admission.declaration import Permission
 from swarmpy.plan.admission.label_warnings import KNOWN
 from tests.conventions import ROOT
 
@@ -22,8 +21,8 @@ def test_targets() -> None:
     assert set(Target) ^ routes.CHECKS.keys() == set(), "see CHECKS in swarmpy/api/access/routes.py"
 
 
-def test_commands() -> None:
-    assert set(get_args(AnyCommand)) ^ commands.RULES.keys() == set(), "see swarmpy/plan/access/commands.py"
+def test_permissions() -> None:
+    assert set(Permission) ^ commands.RULES.keys() == set(), "see RULES in swarmpy/plan/access/commands.py"
 
 
 def test_kinds() -> None:

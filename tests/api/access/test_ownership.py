@@ -14,7 +14,6 @@ from swarmpy.model.grants import KINDS
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import compact_json
 from swarmpy.plan.releases import execution, steps
-from swarmpy.plan.releases.admission import admit
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import (
     CREDENTIALS,
@@ -30,6 +29,7 @@ from tests.api.access.conftest import (
     update,
 )
 from tests.api.access.test_specs import ROUTES, label, mount, port, task, volume
+from tests.plan.leader import admit
 
 BIND = mount(Type="bind", Source="/var/log", ReadOnly=True)
 ROLLBACK = "/swarmpy/v1/stacks/shop/rollback"

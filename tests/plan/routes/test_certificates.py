@@ -20,6 +20,7 @@ from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
 from swarmpy.pki import routes as pki
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.routes import certificates, orders
 from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.plan.routes.certificate_status import certificate_status
@@ -41,7 +42,7 @@ class Routed(PlanHarness):
             self.route(route)
 
     def submit(self, command):
-        self.put(*admit(self.now, self.state, command, {})[0])
+        self.put(*admit(self.now, self.state, command, {}, COMMANDS)[0])
 
     def configure(self, **settings):
         self.submit(c.UpdateAcme(key=f"key {self.state.version}", thumbprint="thumb", **settings))

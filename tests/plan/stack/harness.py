@@ -8,6 +8,7 @@ from swarmpy.model.commands import UpdateService
 from swarmpy.model.lifecycle import Role, TaskState, holds_resources
 from swarmpy.plan import features, stack
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.commands import COMMANDS
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node
 
@@ -71,7 +72,7 @@ class StackHarness(PlanHarness):
     def submit(self, command):
         if isinstance(command, UpdateService):
             command = replace(command, version=self.state.services[command.service].version)
-        self.put(*admit(self.now, self.state, command, {})[0])
+        self.put(*admit(self.now, self.state, command, {}, COMMANDS)[0])
         self.plan()
 
     def settle(self):

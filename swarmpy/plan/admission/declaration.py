@@ -1,0 +1,102 @@
+"""The declaration of a command, and the table of declarations.
+
+A module with admission functions exports their declarations as `COMMANDS`. Admission, authorization, feature
+gating and the audit log all look a command up in a table, which is built from a list of those modules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass
+from enum import Enum, auto
+from itertools import chain
+from typing import Any, Generic, TypeVar
+
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import Command, Result
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.plan.features import Feature
+from swarmpy.state.changes import Change
+from swarmpy.state.snapshot import ClusterState
+
+C = TypeVar("C", bound=Command)
+Admitted = tuple[list[Change], Result]
+
+ROUTINE = ""
+"""The audit phrase of a command that nodes or the leader's loops send, or that is a step of an operation with
+a line of its own.
+"""
+
+
+class Permission(Enum):
+    """What a command must act on for a deployer to send it. `RULES` in plan/access/commands.py checks it."""
+
+    ADMIN = auto()
+    """No deployer may send it."""
+    NEW_SERVICE = auto()
+    OWN_SERVICE = auto()
+    OWN_SERVICES = auto()
+    NEW_NETWORK = auto()
+    OWN_NETWORK = auto()
+    NEW_FILE = auto()
+    OWN_FILE = auto()
+    OWN_VOLUME = auto()
+    OWN_IMAGE_NAME = auto()
+    OWN_STACK = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class WithVoters(Generic[C]):
+    """An admission function that is also told which voting Raft members are reachable, by node ID."""
+
+    function: Callable[[int, ClusterState, C, Mapping[str, bool]], Admitted]
+
+
+@dataclass(frozen=True, slots=True)
+class Compound(Generic[C]):
+    """An admission function that admits other commands for the caller. Only their changes are checked."""
+
+    function: Callable[[int, ClusterState, C, Caller | None], Admitted]
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration(Generic[C]):
+    """How a command is admitted, who may send it, which level it needs, and what the audit log says."""
+
+    command: type[C]
+    admit: Callable[[int, ClusterState, C], Admitted] | WithVoters[C] | Compound[C]
+    """Takes the cluster time (ns), and returns the changes and the result. Raises ClusterError."""
+    permission: Permission = Permission.ADMIN
+    _: KW_ONLY
+    feature: Feature | Callable[[C], list[Feature]] | None = None
+    """What every manager must support. A function if that depends on the command's fields."""
+    audit: str = "cluster state changed"
+    """The phrase that is logged if none of its changes has a line of its own (plan/audit.py), or ROUTINE."""
+
+    def features_of(self, command: C) -> list[Feature]:
+        """Return the features that the command uses. Raises InvalidArgument if its spec is malformed."""
+        if self.feature is None:
+            return []
+        return [self.feature] if isinstance(self.feature, Feature) else self.feature(command)
+
+
+class CommandTable:
+    """Declarations by the type of their command. Raises ValueError if a command has two."""
+
+    def __init__(self, *groups: Iterable[Declaration[Any]]) -> None:
+        self._declarations: dict[type[Command], Declaration[Any]] = {}
+        for declaration in chain(*groups):
+            if declaration.command in self._declarations:
+                raise ValueError(f"{declaration.command.__name__} is declared twice")
+            self._declarations[declaration.command] = declaration
+
+    def __iter__(self) -> Iterator[Declaration[Any]]:
+        return iter(self._declarations.values())
+
+    def find(self, command: Command) -> Declaration[Any]:
+        """Return the command's declaration. One that has none is denied to users and refused to admins."""
+        return self._declarations.get(type(command)) or Declaration(type(command), _refuse)
+
+
+def _refuse(_now: int, _state: ClusterState, command: Command) -> Admitted:
+    raise InvalidArgument(f"the command {command.__struct_config__.tag} is not supported here")

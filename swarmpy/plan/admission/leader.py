@@ -1,0 +1,36 @@
+"""Admission as the leader does it: on behalf of the caller, and with a record in the stack's releases."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import AnyCommand
+from swarmpy.plan import features
+from swarmpy.plan.access import admission as access
+from swarmpy.plan.admission.declaration import Admitted, CommandTable, Compound
+from swarmpy.plan.admission.users import calling_user
+from swarmpy.plan.releases.admission import with_record
+from swarmpy.state.snapshot import ClusterState
+
+
+def admit(
+    now: int,
+    state: ClusterState,
+    command: AnyCommand,
+    voters: Mapping[str, bool],
+    caller: Caller | None = None,
+    *,
+    table: CommandTable,
+) -> Admitted:
+    """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
+    user = calling_user(state, caller)
+    declaration = table.find(command)
+    if isinstance(declaration.admit, Compound):
+        access.check(state, user, command, declaration.permission)
+        if feature_changes := features.require(state, declaration.features_of(command)):
+            state = state.with_changes(feature_changes, at=now)
+        changes, result = declaration.admit.function(now, state, command, caller)
+        return [*feature_changes, *changes], result
+    changes, result = access.admit(now, state, command, voters, user, table=table)
+    return with_record(now, state, command, changes, caller), result
