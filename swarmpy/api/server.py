@@ -113,7 +113,8 @@ class ApiServer:
         path = Path(socket_path)
         _remove_stale_socket(path)
         loop = asyncio.get_running_loop()
-        routes, remote = self._routes(), self._remote
+        routes = self._routes()
+        remote = self._remote
         self.routes = Router(
             self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes())
         )
@@ -140,7 +141,9 @@ class ApiServer:
         )
         connection_router = ConnectionRouter(self._engine.path, http, remote.claims)
         self._server = await loop.create_unix_server(connection_router, sock=_listen(path, group))
-        self._http, self._connection_router, self._path = http, connection_router, path
+        self._http = http
+        self._connection_router = connection_router
+        self._path = path
         self.watch_events()
 
     def watch_events(self) -> None:

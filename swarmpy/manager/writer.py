@@ -111,7 +111,10 @@ class Writer:
         planner: Callable[[], Planner] = Planner,
         commands: CommandTable = COMMANDS,
     ) -> None:
-        self._log, self._store, self._clock, self._new_planner = log, store, clock, planner
+        self._log = log
+        self._store = store
+        self._clock = clock
+        self._new_planner = planner
         self._commands = commands
         self._queue: list[_PendingCommand] = []
         self._arrived = asyncio.Event()
@@ -157,7 +160,8 @@ class Writer:
         finally:
             self._accepting = False
             self.ready.clear()
-            pending, self._queue = self._queue, []
+            pending = self._queue
+            self._queue = []
             _reject_all(pending, Unavailable("this manager is no longer the leader"))
 
     async def _begin_term(self, *, first: bool) -> None:
@@ -179,12 +183,14 @@ class Writer:
                     await self._arrived.wait()
             except TimeoutError:
                 return []
-        commands, self._queue = self._queue[:MAX_BATCH_COMMANDS], self._queue[MAX_BATCH_COMMANDS:]
+        commands = self._queue[:MAX_BATCH_COMMANDS]
+        self._queue = self._queue[MAX_BATCH_COMMANDS:]
         return commands
 
     async def _commit_batch(self, planner: Planner, commands: list[_PendingCommand]) -> int | None:
         """Admit `commands`, plan, commit and resolve the results. Return the next wake-up time."""
-        base, now = self._store.state, self.now()
+        base = self._store.state
+        now = self.now()
         draft = _DraftBatch(base)
         failure: ClusterError = Unavailable("the leader stopped before proposing the change; try again")
         try:
@@ -229,7 +235,8 @@ class Writer:
 
     async def _propose(self, entry: bytes, batch: Batch, audit: list[AuditEntry]) -> tuple[int, bool]:
         """Propose the encoded batch, and log and count it once it is committed."""
-        before, started = self._store.state, self._clock.monotonic()
+        before = self._store.state
+        started = self._clock.monotonic()
         try:
             index, accepted = await self._log.propose(entry)
         except NotLeaderError:
@@ -262,7 +269,8 @@ class Writer:
 
         A leader that blocks the loop for seconds would be considered dead.
         """
-        since, work = self._clock.monotonic(), IncrementalWork(steps)
+        since = self._clock.monotonic()
+        work = IncrementalWork(steps)
         for _ in work:
             if self._clock.monotonic() - since >= PLAN_TIME_SLICE:
                 await asyncio.sleep(0)

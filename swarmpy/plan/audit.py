@@ -230,9 +230,11 @@ def _has_new_spec(old: Service, new: Service) -> bool:
 
 def _service_update(old: Service, new: Service, command: c.AnyCommand | None, fields: Fields) -> AuditEntry:
     if command is not None:
-        old, new = old.requested, new.requested
+        old = old.requested
+        new = new.requested
     rolled_back = new.update is not None and new.update.state == "rollback_started"
-    was, now = _summary(old), _summary(new)
+    was = _summary(old)
+    now = _summary(new)
     fields["changed"] = ",".join(changed_fields(_service_spec(old), _service_spec(new)))
     for key in (key for key in now if was[key] != now[key]):
         fields |= {key: now[key], f"old_{key}": was[key]}
@@ -300,7 +302,8 @@ def _cluster(old: Cluster | None, new: Cluster) -> Iterator[AuditEntry]:
     if old is None:
         yield AuditEntry("cluster created", {"id": new.id})
         return
-    was, rotation = old.root_rotation, new.root_rotation
+    was = old.root_rotation
+    rotation = new.root_rotation
     if rotation is not None and (was is None or was.new_cert != rotation.new_cert):
         yield AuditEntry("CA rotation started", {"id": new.id})
     elif rotation is None and was is not None:
@@ -398,7 +401,8 @@ def _swarm_spec(cluster: Cluster) -> SwarmSpec:
 def changed_fields(old: msgspec.Struct, new: msgspec.Struct, prefix: str = "") -> Iterator[str]:
     """Yield the API paths of the fields that differ between two specs. Maps and lists are not entered."""
     for name, api_name in zip(new.__struct_fields__, new.__struct_encode_fields__, strict=True):
-        before, after = getattr(old, name), getattr(new, name)
+        before = getattr(old, name)
+        after = getattr(new, name)
         if before == after:
             continue
         if isinstance(before, msgspec.Struct) and type(before) is type(after):

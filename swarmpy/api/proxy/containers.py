@@ -135,7 +135,8 @@ class ContainerProxy:
     async def connect(self, request: web.Request) -> web.Response:
         """POST /networks/{id}/connect."""
         data = await request.read()
-        reference, raw = request.match_info["id"], _parse_object(data)
+        reference = request.match_info["id"]
+        raw = _parse_object(data)
         resolved = await self._resolve_network(reference) if self._in_swarm else ""
         if not resolved:
             return to_response(await self._forward(request, data))

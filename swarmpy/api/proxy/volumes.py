@@ -118,7 +118,8 @@ class VolumeProxy:
         volumes = [item for item in found if item.driver == "local" and not item.options]
         if guard is None or not any([await guard.is_known(volume) for volume in volumes]):
             return await self._forward(request)
-        deleted, reclaimed = [], 0
+        deleted = []
+        reclaimed = 0
         for volume in await self._selected(request, volumes):
             size = 0
             if volume.containers or await guard.obstacle(volume):
@@ -150,7 +151,8 @@ class VolumeProxy:
 
     async def _guard(self) -> _Guard | None:
         """Return None if this node is in no cluster."""
-        local, volumes = self._context.local, self._context.volumes
+        local = self._context.local
+        volumes = self._context.volumes
         if volumes is None or (view := local.view()).state == "inactive":
             return None
         with suppress(ClusterError, TimeoutError):

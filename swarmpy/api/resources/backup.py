@@ -71,7 +71,8 @@ class BackupApi:
             )
         state = await self._context.control().read_state()
         require_cluster(state)
-        now, salt = self._context.clock.now(), self._context.entropy.token(SALT_BYTES)
+        now = self._context.clock.now()
+        salt = self._context.entropy.token(SALT_BYTES)
         data = await shielded(self._in_thread(lambda: backup_file.write(state, now, passphrase, salt)))
         await audit(request, index=state.version, bytes=len(data))
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
@@ -83,8 +84,10 @@ class BackupApi:
 
     async def restore(self, request: web.Request) -> web.Response:
         """Open the backup in the body and, unless this is a dry run, become the manager of its cluster."""
-        passphrase, local = _passphrase(request), self._context.local
-        dry_run, grace = body.strict_flag(request, "dry_run"), grace_period(request, default=DEFAULT_GRACE)
+        passphrase = _passphrase(request)
+        local = self._context.local
+        dry_run = body.strict_flag(request, "dry_run")
+        grace = grace_period(request, default=DEFAULT_GRACE)
         if not dry_run and local.view().state != "inactive":
             raise HttpError(503, ALREADY_MEMBER)
         data = await _read_backup(request)
@@ -122,7 +125,8 @@ async def become_manager(
     context: ApiContext, request: web.Request, state: ClusterState, grace: int
 ) -> render.Json:
     """Restore `state` with the request's addresses, and describe the new manager. Raises ClusterError."""
-    query, cluster = request.query, require_cluster(state)
+    query = request.query
+    cluster = require_cluster(state)
     muted = list(state.receivers) if body.strict_flag(request, "no_notify") else []
     state = state.with_changes([Delete("receiver", item.id) for item in muted], state.version, state.at)
     restore_request = RestoreRequest(

@@ -62,10 +62,8 @@ async def prepare_rotation(
             "CAConfig.SigningCACert and SigningCAKey must be given together: external CAs are not supported",
         )
     target = cluster.root_rotation.new_cert if cluster.root_rotation else cluster.root_cert
-    current, now = (
-        ca.CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode()),
-        context.clock.now(),
-    )
+    current = ca.CertificateAuthority(cluster.root_cert.encode(), cluster.root_key.encode())
+    now = context.clock.now()
     try:
         if request.cert and request.key:  # in a thread, because checking an RSA key can take a second
             cert, key = (text.encode(errors="replace") for text in (request.cert, request.key))

@@ -56,7 +56,8 @@ class CanaryApi:
 
     async def control_stack(self, action: UpdateAction, request: web.Request) -> web.Response:
         """Apply the action to all canaries of a stack at once."""
-        state, stack = await self._context.control().read_state(), request.match_info["name"]
+        state = await self._context.control().read_state()
+        stack = request.match_info["name"]
         if not (members := [service for service in state.services if stack and stack_of(service) == stack]):
             raise HttpError(404, f"stack {stack} not found: see 'swarmpy stack ls'")
         if not (services := [service for service in members if service.active_canary]):

@@ -54,7 +54,8 @@ class CertificatesApi:
         from swarmpy.pki import routes as pki
 
         settings = msgspec.structs.asdict(body.convert(_Settings, await body.read_required_object(request)))
-        key, request_id = pki.new_key(), self._context.request_id(request)
+        key = pki.new_key()
+        request_id = self._context.request_id(request)
         await self._context.submit(
             UpdateAcme(request_id=request_id, key=key, thumbprint=pki.thumbprint(key), **settings)
         )

@@ -53,7 +53,8 @@ class DisksApi:
     async def usage(self, _request: web.Request) -> web.Response:
         """Ask each node what its host uses."""
         control = self._context.control()
-        state, found = await control.read_state(), dict[str, NodeUsage]()
+        state = await control.read_state()
+        found = dict[str, NodeUsage]()
 
         async def ask(node: Node) -> str:
             found[node.id] = await disks.read_usage(control.open_stream, node)

@@ -15,7 +15,8 @@ class DoctorApi:
     """Handler for /swarmpy/v1/doctor. It makes one report at a time."""
 
     def __init__(self, context: ApiContext) -> None:
-        self._context, self._lock = context, asyncio.Lock()
+        self._context = context
+        self._lock = asyncio.Lock()
 
     def routes(self) -> list[Route]:
         """Declare the routes."""

@@ -102,7 +102,8 @@ class EventHub:
         if self._task is not None:
             self._task.cancel()
         loop = asyncio.get_running_loop()
-        self._control, self._since = control, loop.create_future()
+        self._control = control
+        self._since = loop.create_future()
         self._task = loop.create_task(self._follow(control, self._since))
 
     async def wait_started(self) -> int | None:
@@ -205,7 +206,8 @@ def diff_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
 def _diff_kind(kind: Kind[Any], old: ClusterState, new: ClusterState) -> Iterator[Event]:
     removed: list[Event] = []
     for key in sorted(changed_ids(old.table(kind), new.table(kind))):
-        before, item = _get_listed(kind, old, key), _get_listed(kind, new, key)
+        before = _get_listed(kind, old, key)
+        item = _get_listed(kind, new, key)
         if item is None:
             if before is not None:
                 removed.append(_event(kind, "remove", before, new.at, {}))
@@ -244,7 +246,8 @@ def _changed_attributes(old: Object | None, new: Object) -> dict[str, str]:
             "state": (old.status.state.api_name, new.status.state.api_name),
         }
     elif isinstance(old, Service) and isinstance(new, Service):
-        before, after = old.view, new.view
+        before = old.view
+        after = new.view
         pairs = {"image": (before.task_template.container.image, after.task_template.container.image)}
         pairs["replicas"] = (str(mode_of(old).replicas(old)), str(mode_of(new).replicas(new)))
         if new.update is not None:

@@ -136,9 +136,10 @@ class ExtensionsApi:
         only = lookup.node(state, name) if (name := request.query.get("node", "")) else None
         if state.cluster is None or state.cluster.wireguard is None:
             raise HttpError(
-                409, "this cluster has no WireGuard peers: its underlay is plain. To test its paths, run "
+                409,
+                "this cluster has no WireGuard peers: its underlay is plain. To test its paths, run "
                 "'swarmpy net doctor'; to switch, 'swarmpy swarm update --underlay wireguard'",
-            )  # fmt: skip
+            )
         from swarmpy.api import peers
 
         return render.json_response(await peers.report(control, state, only))

@@ -40,7 +40,8 @@ class GrantsApi:
 
     async def update(self, request: web.Request) -> web.Response:
         """Apply {"Add": [GRANT, ...], "Remove": [GRANT, ...]} to a stack, and return its grants."""
-        params, stack = body.convert(_UpdateBody, await body.read_object(request)), request.match_info["name"]
+        params = body.convert(_UpdateBody, await body.read_object(request))
+        stack = request.match_info["name"]
         request_id = self._context.request_id(request)
         with plain_errors():
             result = await self._context.submit(

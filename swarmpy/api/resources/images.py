@@ -70,7 +70,10 @@ class ImagesApi:
 
         ?registry=1 ignores pushed images. Without credentials, ?service=ID uses that service's.
         """
-        image, state, name, auth = None, None, request.match_info["name"], ""
+        image = None
+        state = None
+        name = request.match_info["name"]
+        auth = ""
         if self._context.local.control is not None:
             control = self._context.control()
             try:
@@ -128,7 +131,8 @@ class ImagesApi:
         """Return those of the body's layers that an upload as ?name= must contain."""
         from swarmpy.api.images.upload import reusable_layers
 
-        state, ports = await self._context.control().read_state(), self._ports()
+        state = await self._context.control().read_state()
+        ports = self._ports()
         wanted = body.convert(_Layers, await body.read_required_object(request)).layers
         with plain_errors():
             checked_name(request.query.get("name", ""))
@@ -151,7 +155,8 @@ class ImagesApi:
     async def _run_push(
         self, request: web.Request, new_push: Callable[[ApiContext, ImagePorts, str, Emit], Push]
     ) -> web.StreamResponse:
-        ports, dry_run = self._ports(), strict_flag(request, "dry_run")
+        ports = self._ports()
+        dry_run = strict_flag(request, "dry_run")
         events: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue()
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
 
@@ -161,10 +166,8 @@ class ImagesApi:
 
         with plain_errors():
             name = checked_name(request.query.get("name", ""))
-            only, sources = (
-                _listed(request, "platform", platforms.parse),
-                _listed(request, "source", checked_name),
-            )
+            only = _listed(request, "platform", platforms.parse)
+            sources = _listed(request, "source", checked_name)
             push = new_push(self._context, ports, name, events.put_nowait)
             task = asyncio.create_task(
                 push.run(dry_run=dry_run, only=only, sources=sources), name="image-push"
@@ -192,7 +195,8 @@ class ImagesApi:
 
     async def prune(self, request: web.Request) -> web.Response:
         """Remove the pushed images that nothing needs, from the managers and from every Engine."""
-        control, dry_run = self._context.control(), strict_flag(request, "dry_run")
+        control = self._context.control()
+        dry_run = strict_flag(request, "dry_run")
         before = await control.read_state()
         unused = images.unused(before)
         in_use = before.cluster is not None and before.cluster.feature_level >= features.IMAGES.level
@@ -232,7 +236,8 @@ class ImagesApi:
         replicated = all(item.stores(image) for item in managers for image in kept)
 
         async def remove(item: inventory.Inventory) -> dict[tuple[str, str], str]:
-            node, ids = item.node, stale[item.node.id]
+            node = item.node
+            ids = stale[item.node.id]
             clear = replicated and bool(item.blobs) and node.role is not Role.MANAGER
             if not ids and not clear:
                 return {}

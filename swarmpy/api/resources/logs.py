@@ -32,9 +32,12 @@ from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams.log_merge import sort_key
 
-STDOUT, STDERR, SYSTEM = 1, 2, 3
+STDOUT = 1
+STDERR = 2
+SYSTEM = 3
 MAX_BUFFERED_BATCHES = 2
-MIN_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 16.0
+MIN_RETRY_DELAY = 1.0
+MAX_RETRY_DELAY = 16.0
 """Exponential backoff, in seconds, for resubscribing to a node that was lost while following logs."""
 _FRAME_HEADER = struct.Struct(">BxxxL")
 INCOMPLETE_WARNING = (
@@ -77,8 +80,10 @@ class LogsApi:
         """GET /swarmpy/v1/stacks/{name}/logs, always with headers. `services` selects some by
         name. With `follow`, services deployed later are included, until the stack has none.
         """
-        query, name = _query(request), request.match_info["name"]
-        control, wanted = self._context.control(), set(request.query.get("services", "").split(",")) - {""}
+        query = _query(request)
+        name = request.match_info["name"]
+        control = self._context.control()
+        wanted = set(request.query.get("services", "").split(",")) - {""}
         state = await control.read_state()
 
         def select(current: ClusterState) -> list[str] | None:
@@ -104,7 +109,8 @@ class LogsApi:
 
 
 def _query(request: web.Request) -> LogQuery:
-    stdout, stderr = body.loose_flag(request, "stdout"), body.loose_flag(request, "stderr")
+    stdout = body.loose_flag(request, "stdout")
+    stderr = body.loose_flag(request, "stderr")
     if not stdout and not stderr:
         raise HttpError(400, "Bad parameters: you must choose at least one stream")
     return LogQuery(
@@ -132,7 +138,9 @@ class _LogReader:
     def __init__(
         self, control: ControlPlane, query: LogQuery, state: ClusterState, services: Selector | None
     ) -> None:
-        self._control, self._query, self._state = control, query, state
+        self._control = control
+        self._query = query
+        self._state = state
         self._services = services if query.follow else None
         self._frames: asyncio.Queue[list[TaskLogFrame] | None] = asyncio.Queue(MAX_BUFFERED_BATCHES)
         self._jobs: set[asyncio.Task[None]] = set()
@@ -222,7 +230,8 @@ class _LogReader:
 
     async def _follow_new_tasks(self, services: Selector) -> None:
         """Start reading the services' new tasks as they are assigned, until `services` ends the stream."""
-        state, full_query = self._state, replace(self._query, tail=-1, since=0)
+        state = self._state
+        full_query = replace(self._query, tail=-1, since=0)
         while (ids := services(state := await self._newer_state(state.version))) is not None:
             new_tasks = tuple(
                 task.id
@@ -244,7 +253,8 @@ async def _stream(
     if version is not None and version >= (1, 42):
         kind = "raw" if tty else "multiplexed"
         response.headers["Content-Type"] = f"application/vnd.docker.{kind}-stream"
-    details, follow = body.loose_flag(request, "details"), body.loose_flag(request, "follow")
+    details = body.loose_flag(request, "details")
+    follow = body.loose_flag(request, "follow")
     timestamps = body.loose_flag(request, "timestamps")
     await response.prepare(request)
     problems: list[str] = []

@@ -83,10 +83,11 @@ class NetworksApi:
         else:
             backing = [_from_backing_network(item) for item in await backing_networks(self._context)]
             cluster_networks = [
-                item for item in backing
+                item
+                for item in backing
                 if selector.match_exact("driver", item["Driver"])
                 and _matches_filters(selector, item["Id"], item["Name"], item["Labels"] or {}, lambda: True)
-            ]  # fmt: skip
+            ]
         if restricted_user():
             return render.json_response(cluster_networks)
         reply = await self._forward(request)
@@ -256,7 +257,8 @@ class NetworksApi:
             return _find_visible(await self._context.control().read_state(), request.match_info["id"])
         if state is None or _wants_other_scope(request):
             return None
-        reference, swarm_only = request.match_info["id"], bool(request.query.get("scope"))
+        reference = request.match_info["id"]
+        swarm_only = bool(request.query.get("scope"))
         try:
             found = lookup.network(state, reference)
         except HttpError as error:
@@ -333,10 +335,8 @@ async def submit_network(context: ApiContext, command: CreateNetwork) -> Result:
         try:
             return await context.submit(command)
         except InvalidArgument:
-            state, remaining = (
-                await context.control().read_state(),
-                deadline - asyncio.get_running_loop().time(),
-            )
+            state = await context.control().read_state()
+            remaining = deadline - asyncio.get_running_loop().time()
             if remaining <= 0:
                 raise
             create_network(state.at, without_removed(state), command)  # raises if waiting cannot help
@@ -394,7 +394,8 @@ def _matches_filters(
     selector: filters.Filters, key: str, name: str, labels: Mapping[str, str], is_in_use: Callable[[], bool]
 ) -> bool:
     """Return whether a cluster network matches the filters."""
-    types, dangling = selector.get("type"), selector.get("dangling")
+    types = selector.get("type")
+    dangling = selector.get("dangling")
     return (
         selector.match_exact("scope", "swarm")
         and selector.match_prefix("id", key)

@@ -73,7 +73,8 @@ class NodesApi:
         text = compact_json(raw)
         with plain_errors():
             node_view(text)
-        role, availability = raw.get("Role") or "", raw.get("Availability") or ""
+        role = raw.get("Role") or ""
+        availability = raw.get("Availability") or ""
         if role.lower() not in _ROLES:
             raise HttpError(400, f'invalid Role: "{role}"')
         if availability.lower() not in {item.api_name for item in Availability}:

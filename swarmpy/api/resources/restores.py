@@ -70,8 +70,11 @@ class RestoresApi:
 
     async def restore_volume(self, request: web.Request) -> web.StreamResponse:
         """Restore a volume from the latest snapshot up to ?at=, and stream the progress."""
-        name, query, output = request.match_info["id"], request.query, Output(request, EVENTS)
-        at, overwrite = _time(request), body.strict_flag(request, "overwrite")
+        name = request.match_info["id"]
+        query = request.query
+        output = Output(request, EVENTS)
+        at = _time(request)
+        overwrite = body.strict_flag(request, "overwrite")
         check_name(query.get("as") or name)
         async with output.reporting():
             control = self._context.control()
@@ -80,14 +83,20 @@ class RestoresApi:
                 raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
             with restic_errors():
-                repository, cluster_id = cluster.snapshots.repository, query.get("cluster") or cluster.id
+                repository = cluster.snapshots.repository
+                cluster_id = query.get("cluster") or cluster.id
                 manifest = await find_manifest(self._restic(), repository, cluster_id, at)
             state = await control.read_state()
             entry = sources.choose_entry(state, manifest, name, source=query.get("from", ""), target=target)
             command = sources.request(
-                state, manifest, entry, self._context.new_id(), target=target, new_name=query.get("as", ""),
+                state,
+                manifest,
+                entry,
+                self._context.new_id(),
+                target=target,
+                new_name=query.get("as", ""),
                 overwrite=overwrite,
-            )  # fmt: skip
+            )
             for warning in _warnings(manifest, entry, command, chosen=bool(query.get("from"))):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
@@ -110,8 +119,10 @@ class RestoresApi:
         """
         from swarmpy.streams.cluster_snapshot import load_state
 
-        dry_run, output = body.strict_flag(request, "dry_run"), Output(request, EVENTS)
-        at, grace = _time(request), backup.grace_period(request, default=0)
+        dry_run = body.strict_flag(request, "dry_run")
+        output = Output(request, EVENTS)
+        at = _time(request)
+        grace = backup.grace_period(request, default=0)
         repository = parse_repository(await body.read_required_object(request))
         if not dry_run and self._context.local.view().state != "inactive":
             raise HttpError(503, backup.ALREADY_MEMBER)
@@ -145,7 +156,8 @@ class RestoresApi:
     ) -> None:
         from swarmpy.streams.cluster_snapshot import load_images
 
-        wanted, due = images.blob_sizes(state.images), 0.0
+        wanted = images.blob_sizes(state.images)
+        due = 0.0
 
         async def progress(size: int) -> None:
             nonlocal due

@@ -39,7 +39,9 @@ class SecretsConfigsApi:
     """Handlers for either /secrets or /configs."""
 
     def __init__(self, context: ApiContext, kind: Literal["secret", "config"]) -> None:
-        self._context, self._name, self._kind = context, kind, REGISTRY[kind]
+        self._context = context
+        self._name = kind
+        self._kind = REGISTRY[kind]
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -75,7 +77,8 @@ class SecretsConfigsApi:
     async def create(self, request: web.Request) -> web.Response:
         """Create an object with its first revision."""
         spec, data = split_data(await body.read_required_object(request))
-        request_id, key = self._context.request_id(request), self._context.new_id()
+        request_id = self._context.request_id(request)
+        key = self._context.new_id()
         command = CreateFile(request_id=request_id, kind=self._name, id=key, spec=spec, data=data)
         return render.json_response({"ID": (await self._context.submit(command)).id}, 201)
 
@@ -83,7 +86,8 @@ class SecretsConfigsApi:
         """Update the labels, the only change that Docker allows."""
         spec, data = split_data(await body.read_required_object(request))
         version = body.version_index(request, self._name)
-        request_id, item = self._context.request_id(request), await self._find(request)
+        request_id = self._context.request_id(request)
+        item = await self._find(request)
         await self._context.submit(
             UpdateFile(
                 request_id=request_id, kind=self._name, id=item.id, version=version, spec=spec, data=data
@@ -96,7 +100,8 @@ class SecretsConfigsApi:
         data = body.convert(_RevisionBody, await body.read_required_object(request)).data
         before = await self._context.control().read_state()
         item = lookup.find(self._kind, before, request.match_info["id"])
-        request_id, key = self._context.request_id(request), self._context.new_id()
+        request_id = self._context.request_id(request)
+        key = self._context.new_id()
         result = await self._context.submit(
             ReviseFile(request_id=request_id, kind=self._name, id=item.id, new_id=key, data=data)
         )
@@ -106,7 +111,8 @@ class SecretsConfigsApi:
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove an object with all its revisions."""
-        request_id, item = self._context.request_id(request), await self._find(request)
+        request_id = self._context.request_id(request)
+        item = await self._find(request)
         await self._context.submit(RemoveFile(request_id=request_id, kind=self._name, id=item.id))
         return web.Response(status=204)
 

@@ -55,7 +55,8 @@ class SnapshotsApi:
 
     async def create(self, request: web.Request) -> web.Response:
         """Have the leader take a snapshot or, with ?verify=1, verify the repository. Returns at once."""
-        verify, now = body.strict_flag(request, "verify"), self._context.clock.now()
+        verify = body.strict_flag(request, "verify")
+        now = self._context.clock.now()
         snapshot = Snapshot(id=self._context.new_id(), verify=verify, requested_at=now)
         with plain_errors():
             command = StartSnapshot(request_id=self._context.request_id(request), snapshot=snapshot)
@@ -83,7 +84,9 @@ class SnapshotsApi:
         from swarmpy.ports.restic import IncompleteListingError, ResticError
         from swarmpy.streams.snapshot_repository import manifests
 
-        state, found, problem = await self._context.control().read_state(), None, ""
+        state = await self._context.control().read_state()
+        found = None
+        problem = ""
         if state.cluster is None or (settings := state.cluster.snapshots) is None:
             raise HttpError(404, NOT_CONFIGURED)
         try:
@@ -91,7 +94,8 @@ class SnapshotsApi:
                 await restic_of(self._context).snapshots(settings.repository, host_of(state.cluster.id))
             )
         except IncompleteListingError as error:
-            found, problem = manifests(error.readable), str(error)
+            found = manifests(error.readable)
+            problem = str(error)
         except ResticError as error:
             problem = str(error)
         now = self._context.clock.now()

@@ -45,7 +45,9 @@ class SummaryApi:
         from swarmpy.api.summary import TABLES, Summary
 
         watch = body.strict_flag(request, "watch")
-        own, control, summary = self._context.local.control, self._context.control(), Summary()
+        own = self._context.local.control
+        control = self._context.control()
+        summary = Summary()
         message: render.Json = {table: {} for table in TABLES}
         message |= await self._changes(control, summary, None)
         if not watch:

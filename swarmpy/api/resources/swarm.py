@@ -150,7 +150,8 @@ class SwarmApi:
     async def _manager_warning(self) -> str:
         """Return the warning for a manager that tries to leave without `--force`."""
         control = self._context.local.control
-        reachable, total = 0, 0
+        reachable = 0
+        total = 0
         if control is not None:
             with plain_errors():
                 state = await control.read_state()
@@ -184,7 +185,8 @@ class SwarmApi:
             raise HttpError(400, 'swarm spec must be named "default"')
         random_bytes = self._context.entropy.token
         digest = ca.digest(cluster.root_cert.encode())
-        autolock, had_autolock = view.encryption_config.auto_lock_managers, bool(cluster.active_unlock_key)
+        autolock = view.encryption_config.auto_lock_managers
+        had_autolock = bool(cluster.active_unlock_key)
         needs_key = autolock and (rotate_key or not had_autolock)
         if needs_key:  # an older leader could not name the nodes to upgrade
             features.require(state, [features.AUTOLOCK])

@@ -70,7 +70,8 @@ def _select(state: ClusterState, reference: str) -> str:
 
 
 def _render(task: Task, node: Node, sample: Sample, now: str) -> render.Json:
-    limits, counters = task.view.resources.limits, sample.counters
+    limits = task.view.resources.limits
+    counters = sample.counters
     return {
         "task": task.id,
         "service": task.service_id,

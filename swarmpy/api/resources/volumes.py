@@ -30,9 +30,11 @@ from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.snapshot import ClusterState
 
-TAR, EVENTS = "application/x-tar", "application/x-ndjson"
+TAR = "application/x-tar"
+EVENTS = "application/x-ndjson"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
-_ARCHIVE_FRAME, _EVENT_FRAME = 1, 2
+_ARCHIVE_FRAME = 1
+_EVENT_FRAME = 2
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 REMOVED = "volume removed"
 FORGOTTEN = "volume forgotten"
@@ -43,7 +45,8 @@ class Output:
     """A streamed response of an archive, events or both. Its status is sent with the first of them."""
 
     def __init__(self, request: web.Request, content_type: str) -> None:
-        self._request, self._content_type = request, content_type
+        self._request = request
+        self._content_type = content_type
         self.response = web.StreamResponse(headers={"Content-Type": content_type})
 
     async def write(self, data: bytes, frame: int = _ARCHIVE_FRAME) -> None:
@@ -136,8 +139,10 @@ class VolumesApi:
 
     async def list_volumes(self, request: web.Request) -> web.Response:
         """List the volumes, optionally only ?name= or those on ?node=. ?size=1 measures them."""
-        control, sizes = self._context.control(), strict_flag(request, "size")
-        state, reference = await control.read_state(), request.query.get("node")
+        control = self._context.control()
+        sizes = strict_flag(request, "size")
+        state = await control.read_state()
+        reference = request.query.get("node")
         nodes = [lookup.node(state, reference)] if reference else list(state.nodes)
         listing = await catalog.list_nodes(control, nodes, request.query.get("name", ""), sizes=sizes)
         if (user := restricted_user()) is not None and user.stacks:
@@ -177,9 +182,11 @@ class VolumesApi:
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove a volume. ?force=1 also removes the only copy of data, or forgets one on a lost node."""
-        name, reference = request.match_info["id"], request.query.get("node", "")
+        name = request.match_info["id"]
+        reference = request.query.get("node", "")
         with plain_errors():
-            state, force = await self._context.control().read_state(), strict_flag(request, "force")
+            state = await self._context.control().read_state()
+            force = strict_flag(request, "force")
             if force and (lost := _record_on_lost_node(state, name, reference)):
                 await self._context.submit(ForgetVolume(name=name, node_id=lost.node_id))
                 await audit(request, FORGOTTEN, volume=name, node=lost.node_name)
@@ -191,12 +198,14 @@ class VolumesApi:
 
     async def move(self, request: web.Request) -> web.StreamResponse:
         """Move a volume to the node ?to=, and stream the progress."""
-        output, overwrite = Output(request, EVENTS), strict_flag(request, "overwrite")
+        output = Output(request, EVENTS)
+        overwrite = strict_flag(request, "overwrite")
         if not request.query.get("to"):
             raise HttpError(400, "missing parameter to: specify the target node")
         async with output.reporting():
             target = lookup.node(await self._context.control().read_state(), request.query["to"])
-            source, operations = await self._locate(request), self._moves(output.emit)
+            source = await self._locate(request)
+            operations = self._moves(output.emit)
             name = request.match_info["id"]
             await audit(request, volume=name, node=source.hostname, to=target.hostname)
             await operations.move(name, source, target, overwrite=overwrite)
@@ -204,7 +213,8 @@ class VolumesApi:
 
     async def cancel_move(self, request: web.Request) -> web.Response:
         """Cancel the requested move of a volume, on any node or the one in ?node=."""
-        name, reference = request.match_info["id"], request.query.get("node", "")
+        name = request.match_info["id"]
+        reference = request.query.get("node", "")
         with plain_errors():
             node_id = (await self._locate(request)).id if reference else ""
             await self._context.submit(CancelMove(name=name, node_id=node_id))
@@ -216,7 +226,8 @@ class VolumesApi:
         if not request.query.get("node"):
             raise HttpError(400, "missing parameter node: specify the node that has the copy")
         with plain_errors():
-            name, node = request.match_info["id"], await self._locate(request)
+            name = request.match_info["id"]
+            node = await self._locate(request)
             await self._operations().use(name, node)
             await audit(request, volume=name, node=node.hostname)
         return web.Response()
@@ -233,7 +244,8 @@ class VolumesApi:
     async def export(self, request: web.Request) -> web.StreamResponse:
         """Stream a volume as a tar archive, multiplexed with progress if the client accepts that."""
         output = Output(request, MULTIPLEXED if MULTIPLEXED in request.headers.get("Accept", "") else TAR)
-        name, stop = request.match_info["id"], strict_flag(request, "stop")
+        name = request.match_info["id"]
+        stop = strict_flag(request, "stop")
         room = natural_number(request, "free")
         async with output.reporting():
             node = await self._locate(request)
@@ -243,7 +255,8 @@ class VolumesApi:
 
     async def import_(self, request: web.Request) -> web.Response:
         """Create or replace a volume from the tar archive in the body, whose uncompressed size is ?size=."""
-        name, stop = request.match_info["id"], strict_flag(request, "stop")
+        name = request.match_info["id"]
+        stop = strict_flag(request, "stop")
         size = natural_number(request, "size") or request.content_length or 0
         params = ImportParams(name=name, overwrite=strict_flag(request, "overwrite"), size=size)
         check_name(name)
@@ -266,8 +279,10 @@ class VolumesApi:
         return node
 
     async def _locate(self, request: web.Request, *, skip_moved: bool = True) -> Node:
-        control, name = self._context.control(), request.match_info["id"]
-        state, reference = await control.read_state(), request.query.get("node", "")
+        control = self._context.control()
+        name = request.match_info["id"]
+        state = await control.read_state()
+        reference = request.query.get("node", "")
         return await catalog.locate(control, state, name, reference, skip_moved=skip_moved)
 
     def _moves(self, emit: Emit) -> VolumeMoves:
@@ -319,7 +334,8 @@ def _status(copy: catalog.Copy, record: Volume | None) -> str:
 
 
 def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
-    volume, record = copy.volume, state.volume_on(copy.volume.name, copy.node.id)
+    volume = copy.volume
+    record = state.volume_on(copy.volume.name, copy.node.id)
     services = {task.service_name for task in tasks_using(state, volume.name, copy.node.id)}
     if record is not None:
         services.update(user.service for user in record.users if state.service_named(user.service))

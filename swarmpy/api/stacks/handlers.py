@@ -93,8 +93,10 @@ class StacksApi:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         dry_run = body.strict_flag(request, "plan")
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
-        stack, number = _stack(request.match_info["name"], params), None
-        control, user = self._context.unfiltered_control(), restricted_user()
+        stack = _stack(request.match_info["name"], params)
+        number = None
+        control = self._context.unfiltered_control()
+        user = restricted_user()
         if user is not None:
             from swarmpy.plan.access import stacks as access
 
@@ -154,9 +156,14 @@ class StacksApi:
             await apply(self._context, steps, applied)
             return None
         release = Release(
-            id=self._context.new_id(), stack=name, source="deploy", message=params.message,
-            commit=params.commit, dirty=params.dirty, atomic=params.atomic,
-        )  # fmt: skip
+            id=self._context.new_id(),
+            stack=name,
+            source="deploy",
+            message=params.message,
+            commit=params.commit,
+            dirty=params.dirty,
+            atomic=params.atomic,
+        )
         if features.is_in_use(state, features.RELEASE_RECORDS):
             warnings = _warning_keys(state, params, steps)
             release = msgspec.structs.replace(

@@ -66,8 +66,10 @@ class ReleasesApi:
 
     async def list_releases(self, request: web.Request) -> web.Response:
         """List the releases, oldest first. A running one comes with the progress of its services."""
-        state, stack = await self._context.control().read_state(), request.match_info["name"]
-        releases, now = history.releases_of(state, stack), max(state.at, self._context.clock.now())
+        state = await self._context.control().read_state()
+        stack = request.match_info["name"]
+        releases = history.releases_of(state, stack)
+        now = max(state.at, self._context.clock.now())
         listed = [_summary(state, item) for item in releases]
         if releases and releases[-1].state == "running":
             verdicts = outcome.judge_services(now, state, releases[-1])
@@ -100,8 +102,10 @@ class ReleasesApi:
 
     async def diff(self, request: web.Request) -> web.Response:
         """Compare the releases ?from= and ?to=. `to` defaults to the latest, `from` to the one before it."""
-        state, stack = await self._context.control().read_state(), request.match_info["name"]
-        old, new = _latest(state, stack), _latest(state, stack)
+        state = await self._context.control().read_state()
+        stack = request.match_info["name"]
+        old = _latest(state, stack)
+        new = _latest(state, stack)
         with plain_errors():
             if "to" in request.query:
                 new = history.numbered(state, stack, _number(request.query["to"]))
@@ -118,12 +122,12 @@ class ReleasesApi:
 
     async def roll_back(self, request: web.Request) -> web.Response:
         """Return the stack to an earlier release, as a new one, unless ?plan=true."""
-        dry_run, params = (
-            body.strict_flag(request, "plan"),
-            body.convert(_RollbackBody, await body.read_object(request)),
-        )
-        state, stack = await self._context.unfiltered_control().read_state(), request.match_info["name"]
-        current, key = _latest(state, stack), self._context.new_id()
+        dry_run = body.strict_flag(request, "plan")
+        params = body.convert(_RollbackBody, await body.read_object(request))
+        state = await self._context.unfiltered_control().read_state()
+        stack = request.match_info["name"]
+        current = _latest(state, stack)
+        key = self._context.new_id()
         with plain_errors():
             target = rollback.choose_target(state, current, params.to)
         applied: list[Step] = []
@@ -137,9 +141,14 @@ class ReleasesApi:
             else:
                 await audit(request, stack=stack, release=target.number)
                 release = Release(
-                    id=key, stack=stack, source="rollback", message=params.message, restores=target.number,
-                    commit=target.commit, dirty=target.dirty,
-                )  # fmt: skip
+                    id=key,
+                    stack=stack,
+                    source="rollback",
+                    message=params.message,
+                    restores=target.number,
+                    commit=target.commit,
+                    dirty=target.dirty,
+                )
                 follows = current.number if params.current is None else params.current
                 number = await shielded(apply_as_release(self._context, release, steps, applied, follows))
         except StackError as error:
@@ -197,7 +206,8 @@ def _service(state: ClusterState, kept: ReleaseSpec) -> render.Json:
 
 
 def _compare(state: ClusterState, old: Release, new: Release, kind: str) -> Iterator[render.Json]:
-    before, after = history.specs_of(state, old, kind), history.specs_of(state, new, kind)
+    before = history.specs_of(state, old, kind)
+    after = history.specs_of(state, new, kind)
     view = service_view if kind == "service" else network_view
     for name in sorted(before.keys() | after.keys()):
         item: render.Json = {"kind": kind, "name": name}

@@ -73,7 +73,8 @@ class RemoteContainers:
     """Handlers for the containers of tasks on other nodes. The read-only API does not get them."""
 
     def __init__(self, context: ApiContext) -> None:
-        self._context, self._local = context, ContainerProxy(context)
+        self._context = context
+        self._local = ContainerProxy(context)
         self._lost: dict[str, str] = {}
         """Why a session broke, by exec ID, until its client asks for the exit code."""
 
@@ -192,7 +193,8 @@ class RemoteContainers:
     async def put_archive(self, request: web.Request) -> web.Response:
         """PUT /containers/{id}/archive."""
         with plain_errors():
-            remote, archive = await self._container(request), request.content.iter_any()
+            remote = await self._container(request)
+            archive = request.content.iter_any()
             await audit_access(request, remote, direction="to-task")
             async with remote.request("archive.put", dict(request.query), archive) as (reply, chunks):
                 return _response(reply, await remote.read_body(chunks))
@@ -221,7 +223,8 @@ class RemoteContainers:
         if "Upgrade" not in request.headers:
             raise HttpError(409, message)
         # Docker's CLI discards the body of a refused upgrade, so the message goes in the stream.
-        tty, line = remote.task.view.container.tty, f"{message}\r\n".encode()
+        tty = remote.task.view.container.tty
+        line = f"{message}\r\n".encode()
         async with hijack(request, {"Content-Type": _stream_type(request, tty=tty)}) as sock:
             frame = line if tty else _STDERR + len(line).to_bytes(4) + line
             await asyncio.get_running_loop().sock_sendall(sock, frame)
@@ -299,7 +302,8 @@ class RemoteContainers:
         return reach(self._context, state, task)
 
     async def _exec(self, request: web.Request) -> RemoteTask:
-        state, exec_id = await self._state(), request.match_info["id"]
+        state = await self._state()
+        exec_id = request.match_info["id"]
         return reach(self._context, state, task_of_exec(state, exec_id), exec_id[:64])
 
 

@@ -65,7 +65,8 @@ class TargetsApi:
         text = request.query.get("port", "")
         if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) < 65536):
             raise HttpError(400, f"invalid port {text[:16]!r}: use a number from 1 to 65535")
-        remote, port = await self._find(request), int(text)
+        remote = await self._find(request)
+        port = int(text)
         await self._audit(request, remote, port)
         with plain_errors(NotFound=503):  # its container is gone, and a replacement may follow
             async with (

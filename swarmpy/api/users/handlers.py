@@ -63,7 +63,8 @@ class UsersApi:
     """Handlers for users and for the listener's settings."""
 
     def __init__(self, context: ApiContext, listener: ListenerSupervisor) -> None:
-        self._context, self._listener = context, listener
+        self._context = context
+        self._listener = listener
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -119,7 +120,8 @@ class UsersApi:
     async def rotate(self, request: web.Request) -> web.Response:
         """Replace the user's credentials, and reply as `create` does. The old ones work for `Grace`."""
         state, user = await self._find(request)
-        params, now = body.convert(_Rotate, await body.read_object(request)), self._context.clock.now()
+        params = body.convert(_Rotate, await body.read_object(request))
+        now = self._context.clock.now()
         if params.expires_in is None and 0 < user.expires_at <= now:
             raise HttpError(
                 400, f"user {user.name} has expired, so a new token would not work: add --expires"
@@ -161,7 +163,8 @@ class UsersApi:
         return await self.inspect_listener(request)
 
     async def _find(self, request: web.Request) -> tuple[ClusterState, User]:
-        state, reference = await self._context.control().read_state(), request.match_info["id"]
+        state = await self._context.control().read_state()
+        reference = request.match_info["id"]
         # No ID prefixes: a mistyped name must not remove, or give a token to, someone else.
         if (user := state.users.get(reference) or state.named(USER, reference)) is None:
             raise HttpError(404, f"user {reference} not found")

@@ -75,7 +75,8 @@ def _is_adoptable(state: ClusterState, service: Service, task: Task) -> bool:
     if task.slot < 0 or task.is_canary or mode_of(service).per_node != (task.slot == 0):
         return False
     try:
-        image, _ = task.view.container.image, task.endpoint_view
+        image = task.view.container.image
+        _ = task.endpoint_view  # raises if it is malformed
     except InvalidArgument:
         return False
     return bool(image) and len(task.template) + len(task.endpoint) <= MAX_SPEC_BYTES
@@ -90,11 +91,18 @@ def _adopt(now: int, state: ClusterState, service: Service, reported: Task, *, a
     networks, outdated = _claim_addresses(state, reported)
     container_id = reported.status.container_id if is_container_id(reported.status.container_id) else ""
     task = Task(
-        id=reported.id, service_id=service.id, service_name=service.name, slot=reported.slot,
-        node_id=reported.node_id, template=reported.template, endpoint=reported.endpoint, networks=networks,
+        id=reported.id,
+        service_id=service.id,
+        service_name=service.name,
+        slot=reported.slot,
+        node_id=reported.node_id,
+        template=reported.template,
+        endpoint=reported.endpoint,
+        networks=networks,
         status=TaskStatus(state=TaskState.RUNNING, at=reported.status.at, container_id=container_id),
-        state_since=now, created_at=max([now, *(item.created_at + 1 for item in siblings)]),
-    )  # fmt: skip
+        state_since=now,
+        created_at=max([now, *(item.created_at + 1 for item in siblings)]),
+    )
     # A slot that is known to be served needs no change. Otherwise the adopted task is its latest.
     served = any(
         item.status.state is TaskState.RUNNING and not _is_presumed(state, item) for item in slot.live
@@ -112,9 +120,16 @@ def _adopt(now: int, state: ClusterState, service: Service, reported: Task, *, a
         if superseded:
             with_kept = Slot(slot.slot_key, (*slot.tasks, task))
             new.append(
-                new_task(now, state, service, with_kept, origin="adoption", desired=TaskState.READY,
-                         replaces=task.id)
-            )  # fmt: skip
+                new_task(
+                    now,
+                    state,
+                    service,
+                    with_kept,
+                    origin="adoption",
+                    desired=TaskState.READY,
+                    replaces=task.id,
+                )
+            )
     reason = f"task {task.name} was started after the backup and is running"
     return [Put(item, reason) for item in (*changed.values(), *new)]
 
@@ -135,13 +150,17 @@ def _as_kept(task: Task) -> Task:
     """Return the task without reservations and host ports, so that its replacement can be prepared on the
     same node.
     """
-    template, endpoint = json.loads(task.template), json.loads(task.endpoint)
+    template = json.loads(task.template)
+    endpoint = json.loads(task.endpoint)
     (template.get("Resources") or {}).pop("Reservations", None)
     endpoint["Ports"] = [port for port in endpoint.get("Ports") or () if port.get("PublishMode") != "host"]
     return replace(
-        task, desired=TaskState.SHUTDOWN, template=compact_json(template), endpoint=compact_json(endpoint),
+        task,
+        desired=TaskState.SHUTDOWN,
+        template=compact_json(template),
+        endpoint=compact_json(endpoint),
         labels={ADOPTED_LABEL: KEPT},
-    )  # fmt: skip
+    )
 
 
 def _claim_addresses(state: ClusterState, task: Task) -> tuple[tuple[Attachment, ...], list[Task]]:
@@ -153,10 +172,12 @@ def _claim_addresses(state: ClusterState, task: Task) -> tuple[tuple[Attachment,
         if network is None or not _is_valid(network, attachment):
             continue
         holders = [
-            other for other in (state.task_map_in(network.id) or {}).values()
-            if other.status.state not in TERMINAL and _addresses(other, network) & _addresses(task, network)
+            other
+            for other in (state.task_map_in(network.id) or {}).values()
+            if other.status.state not in TERMINAL
+            and _addresses(other, network) & _addresses(task, network)
             and (other.status.state < TaskState.RUNNING or _is_presumed(state, other))
-        ]  # fmt: skip
+        ]
         freed = {address for other in holders for address in _addresses(other, network)}
         if _addresses(task, network).isdisjoint(used_addresses(state, network) - freed):
             kept.setdefault(network.id, attachment)

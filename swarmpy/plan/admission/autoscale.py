@@ -30,11 +30,13 @@ def admit(now: int, state: ClusterState, command: AutoscaleService) -> Admitted:
         raise NotFound(f"service {command.service} not found")
     if command.version != service.version:
         raise OutOfSequence
-    status, reason = service.autoscale or AutoscaleStatus(), command.reason
+    status = service.autoscale or AutoscaleStatus()
+    reason = command.reason
     decisions = status.decisions
     if command.replicas != service.view.replicas:
         decision = AutoscaleDecision(at=now, old=service.view.replicas, new=command.replicas, reason=reason)
-        decisions, reason = (*decisions, decision)[-MAX_DECISIONS:], ""
+        decisions = (*decisions, decision)[-MAX_DECISIONS:]
+        reason = ""
     status = AutoscaleStatus(
         state=command.state,
         reason=reason,
@@ -83,7 +85,8 @@ def check_not_scaling(service: Service, updated: Service, command: UpdateService
     Such a client sends back the spec that it read, which has the `Runtime` that admission adds. `docker stack
     deploy` does not: the count in its file is only the initial one.
     """
-    old, sent = service.requested.view, parse_spec(command.spec)
+    old = service.requested.view
+    sent = parse_spec(command.spec)
     asked = ((sent.get("Mode") or {}).get("Replicated") or {}).get("Replicas", old.replicas)
     if not policy_of(old) or asked == old.replicas or not sent["TaskTemplate"].get("Runtime"):
         return
@@ -120,7 +123,8 @@ def settle_count(
     asked = sent.mode.replicated.replicas if sent.mode.replicated else None
     keeps = old is not None and (asked is None or policy_of(old.view) is not None)
     settled = adopt_spec(new, (old if old and keeps else new).view.replicas)
-    count, unchanged = settled.view.replicas, old.view.replicas if old else 1
+    count = settled.view.replicas
+    unchanged = old.view.replicas if old else 1
     if stale or asked in (None, count, unchanged):
         return settled, ()
     return settled, (

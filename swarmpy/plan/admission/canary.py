@@ -43,7 +43,8 @@ def _control(now: int, state: ClusterState, command: ControlUpdate) -> Admitted:
 def _decide(now: int, state: ClusterState, command: DecideCanary) -> Admitted:
     """Record the leader's figures and decision. Raises ClusterError if they are about an earlier step."""
     service = _find(state, command.service)
-    canary, judged = service.active_canary, (command.spec_version, command.step, command.step_started_at)
+    canary = service.active_canary
+    judged = (command.spec_version, command.step, command.step_started_at)
     if canary is None or (canary.spec_version, canary.step, canary.step_started_at) != judged:
         raise OutOfSequence
     canary = replace(canary, stable=command.stable, candidate=command.candidate, reason=command.reason)
@@ -100,7 +101,8 @@ def _promote(now: int, state: ClusterState, service: Service, canary: Canary, re
 
 
 def _pause(now: int, service: Service) -> Service:
-    update, canary = service.update, service.active_canary
+    update = service.update
+    canary = service.active_canary
     if canary is None and (update is None or update.completed_at):
         raise FailedPrecondition(f"service {service.name} has no update in progress, so nothing is paused")
     if update is not None and update.state in _PAUSED:
@@ -115,10 +117,13 @@ def _pause(now: int, service: Service) -> Service:
 
 
 def _resume(now: int, service: Service) -> Service:
-    resumed, update, canary = service, service.update, service.active_canary
+    resumed = service
+    update = service.update
+    canary = service.active_canary
     if update is not None and update.state in _RESUMED:
         # After a failure the update starts over, or the same failure would pause it again.
-        state, since = _RESUMED[update.state], update.started_at if update.by_user else now
+        state = _RESUMED[update.state]
+        since = update.started_at if update.by_user else now
         message = MESSAGE_UPDATING if state == UPDATING else "rollback resumed"
         resumed = replace(resumed, update=UpdateStatus(state=state, started_at=since, message=message))
     if canary is not None and canary.state == "paused":

@@ -97,9 +97,11 @@ def _update_user(
         return [Put(updated, "service update")]
     is_latest = service.requested is service or bool(service.held and service.held.skip_canary)
     command = c.UpdateService(
-        service=service.id, version=service.version, spec=retarget(service.requested.spec),
+        service=service.id,
+        version=service.version,
+        spec=retarget(service.requested.spec),
         skip_canary=is_secret and is_latest and wants_canary(service.requested.view),
-    )  # fmt: skip
+    )
     return services.update(now, state, command)[0]
 
 
@@ -150,7 +152,8 @@ def _validate(kind: Kind[Any], text: str, data: bytes) -> FileSpec:
 
 
 def _retarget_spec(kind: Kind[Any], old_ids: set[str], new_id: str, text: str) -> str:
-    spec, prefix = parse_spec(text), kind.name.title()
+    spec = parse_spec(text)
+    prefix = kind.name.title()
     for reference in spec["TaskTemplate"]["ContainerSpec"].get(f"{prefix}s", ()):
         if reference[f"{prefix}ID"] in old_ids:
             reference[f"{prefix}ID"] = new_id

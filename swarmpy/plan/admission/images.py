@@ -70,7 +70,8 @@ def checked_name(reference: str) -> str:
 
 
 def _record(state: ClusterState, image: Image, name: str) -> list[Put]:
-    known, previous = state.images.get(image.id), images.find(state, name)
+    known = state.images.get(image.id)
+    previous = images.find(state, name)
     if known is not None and known is previous and known.layers == image.layers and not known.unused_since:
         return []
     tags = tuple(sorted({name, *(known.tags if known else ())}))
@@ -107,7 +108,8 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
     """
     task = spec["TaskTemplate"]
     container = task.get("ContainerSpec") or {}
-    reference, labels = container.get("Image") or "", container.get("Labels") or {}
+    reference = container.get("Image") or ""
+    labels = container.get("Labels") or {}
     by_name = "@" not in reference
     if reference != previous and (identified := images.find_by_id(state, reference)):
         same = identified.id == pinned_id(previous)

@@ -67,9 +67,13 @@ def create(now: int, state: ClusterState, command: CreateNetwork) -> Admitted:
         return [Put(network, "network create")], Result(id=network.id)
     _check_overlay(state, spec)
     network = Network(
-        id=command.id, name=spec.name, spec=command.spec, created_at=now,
-        subnets=_allocate_subnets(state, spec, command.id), vni=_allocate_vni(state, spec),
-    )  # fmt: skip
+        id=command.id,
+        name=spec.name,
+        spec=command.spec,
+        created_at=now,
+        subnets=_allocate_subnets(state, spec, command.id),
+        vni=_allocate_vni(state, spec),
+    )
     unknown = sorted(set(spec.options) - KNOWN_OPTIONS)
     warnings = [f"unknown overlay driver option {name} is ignored" for name in unknown]
     warnings += host_conflicts.messages(
@@ -164,9 +168,13 @@ def initial_ingress(cluster: Cluster, now: int, *nodes: Node) -> Network:
     command = CreateNetwork(id=ids.derive_id(cluster.id, INGRESS_NAME), spec=compact_json(raw_spec))
     spec = network_view(command.spec)
     return Network(
-        id=command.id, name=INGRESS_NAME, spec=command.spec, created_at=now,
-        subnets=_allocate_subnets(state, spec, command.id), vni=_allocate_vni(state, spec),
-    )  # fmt: skip
+        id=command.id,
+        name=INGRESS_NAME,
+        spec=command.spec,
+        created_at=now,
+        subnets=_allocate_subnets(state, spec, command.id),
+        vni=_allocate_vni(state, spec),
+    )
 
 
 # ---------------------------------------------------------------- spec validation
@@ -294,9 +302,10 @@ def _hostnames_by_address(state: ClusterState) -> dict[str, str]:
     """Map node addresses to hostnames."""
     return {
         canonical: node.hostname
-        for node in state.nodes for address in (node.status.address, node.data_address)
+        for node in state.nodes
+        for address in (node.status.address, node.data_address)
         if (canonical := pools.canonical(address))
-    }  # fmt: skip
+    }
 
 
 def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -> tuple[Subnet, ...]:

@@ -211,7 +211,8 @@ def set_role(_now: int, state: ClusterState, command: SetRole) -> Admitted:
 def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admitted:
     """Record the dispatcher's observation of a node. A DOWN node stays DOWN until it is READY again."""
     node = require_node(cluster_state, command.node)
-    status, state = node.status, command.state
+    status = node.status
+    state = command.state
     if status.state is NodeState.DOWN and state is not NodeState.READY:
         state = NodeState.DOWN
     unchanged = state is status.state

@@ -42,9 +42,11 @@ def restart(now: int, state: ClusterState, command: RestartService) -> Admitted:
 
 
 def _keep_rollback_target(old: Service, new: Service) -> Service:
-    spec, version = old.previous_spec, old.previous_spec_version
+    spec = old.previous_spec
+    version = old.previous_spec_version
     if spec and version == old.spec_version:  # rolling back replaced no task before, so it must not now
-        spec, version = _with_force_update(spec, new.view.task_template.force_update), new.spec_version
+        spec = _with_force_update(spec, new.view.task_template.force_update)
+        version = new.spec_version
     # A restart that interrupts an update also rolls that update out, and so is subject to its failure action.
     unfinished = old.update is not None and old.update.state in services.UNFINISHED_UPDATE_STATES
     rolls_out = unfinished and old.restart_version != old.spec_version

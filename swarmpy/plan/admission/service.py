@@ -127,7 +127,8 @@ def _store_update(now: int, state: ClusterState, old: Service, new: Service, *, 
     if (canary := old.active_canary) is not None and staging.keeps_candidate(old, new):
         return staging.carry_on(now, _relabel_released(now, state, old, new), canary, new)
     record = staging.superseded(now, old)
-    old, new = replace(old, canary=record), replace(new, canary=record)
+    old = replace(old, canary=record)
+    new = replace(new, canary=record)
     stored = holds.hold_update(now, _relabel_released(now, state, old, new), new)
     if stored.held is not None:
         return replace(stored, held=replace(stored.held, skip_canary=skip_canary))
@@ -140,7 +141,9 @@ def update_both_versions(
     """Apply `edit` to the released spec at once, and to a canary's candidate, whose steps then start over.
     Raises ClusterError.
     """
-    updated, warnings, canary = service, tuple[str, ...](), service.active_canary
+    updated = service
+    warnings = tuple[str, ...]()
+    canary = service.active_canary
     if (spec := edit(service.spec)) != service.spec:
         command = UpdateService(service=service.id, version=service.version, spec=spec)
         updated, warnings = apply_update(now, state, replace(service, held=None, canary=None), command)
@@ -169,7 +172,8 @@ def _read_update(
     state: ClusterState, service: Service, command: UpdateService
 ) -> tuple[dict[str, Any], str, ServiceSpec]:
     """Validate an update's spec, and return it parsed, as stored and as a view. Raises ClusterError."""
-    raw, latest = normalise(parse_spec(command.spec)), service.requested
+    raw = normalise(parse_spec(command.spec))
+    latest = service.requested
     preserve_port_extensions(raw, latest)
     drop_stale_platforms(raw, latest)
     images.pin(state, raw, latest.view.task_template.container.image)
@@ -378,7 +382,8 @@ def drop_stale_platforms(raw: dict[str, Any], service: Service) -> None:
     Docker's clients send them back with a new image that they did not resolve. Resolving also pins the
     digest, so the platforms of a service whose image has none were set by hand and are kept.
     """
-    old, new = service.view.task_template, convert_spec(ServiceSpec, raw).task_template
+    old = service.view.task_template
+    new = convert_spec(ServiceSpec, raw).task_template
     unpinned = "@" in old.container.image and "@" not in new.container.image
     if unpinned and new.placement.platforms and new.placement.platforms == old.placement.platforms:
         del raw["TaskTemplate"]["Placement"]["Platforms"]

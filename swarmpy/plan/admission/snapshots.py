@@ -20,9 +20,11 @@ from swarmpy.state.snapshot import ClusterState
 
 HISTORY_LENGTH = 20
 """How many snapshots and verifications the cluster state keeps, besides the latest of each sort."""
-MIN_FREEZE_TIMEOUT, MAX_FREEZE_TIMEOUT = SECOND // 10, 300 * SECOND
+MIN_FREEZE_TIMEOUT = SECOND // 10
+MAX_FREEZE_TIMEOUT = 300 * SECOND
 MAX_COMMAND_TIMEOUT = 24 * 3600 * SECOND
-MAX_PATTERNS, MAX_PATTERN_LENGTH = 200, 255
+MAX_PATTERNS = 200
+MAX_PATTERN_LENGTH = 255
 NOT_CONFIGURED = "snapshots are not configured: run 'swarmpy snapshot configure --repo LOCATION' first"
 SUSPENDED = (
     "snapshots are suspended, because this cluster was restored and the original may still use the "
@@ -57,12 +59,16 @@ def _admit_isolate(_now: int, state: ClusterState, _command: c.IsolateSnapshots)
 
 def check_settings(settings: SnapshotSettings) -> None:
     """Raise InvalidArgument unless the settings are valid."""
-    repository, subject = settings.repository, ""
+    repository = settings.repository
+    subject = ""
     try:
         restic.check_repository(
-            repository.location, repository.password, repository.env, ssh_key=repository.ssh_key,
+            repository.location,
+            repository.password,
+            repository.env,
+            ssh_key=repository.ssh_key,
             known_hosts=repository.known_hosts,
-        )  # fmt: skip
+        )
         for subject, text, parse in (  # noqa: B007  the error names the subject
             ("invalid schedule: ", settings.schedule, cron.parse_cron),
             ("invalid time zone: ", settings.timezone, cron.parse_timezone),
@@ -96,7 +102,8 @@ def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[C
 
     Any `legacy_nodes` turn the gateway on for good. Which nodes they are is decided here.
     """
-    cluster, old = require_cluster(state), settings_of(state)
+    cluster = require_cluster(state)
+    old = settings_of(state)
     if settings is not None:
         check_settings(settings)
         if settings.legacy_nodes is not None or (old is not None and old.legacy_nodes is not None):

@@ -32,7 +32,8 @@ MAX_BATCH_BYTES = 800_000
 """Maximum total size of the tasks in one part of a report; well below the writer's batch limit."""
 TASK_OVERHEAD_BYTES = 1_000
 """Estimated size of a task, excluding its template."""
-MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH = 4, 200
+MAX_IMAGE_VOLUMES = 4
+MAX_PATH_LENGTH = 200
 """What is stored of the volumes that a task's image declares."""
 MAX_KEPT_VOLUMES = 16
 """How many of them a task can keep."""

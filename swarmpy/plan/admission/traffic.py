@@ -15,7 +15,8 @@ from swarmpy.state.snapshot import ClusterState
 
 def admit(now: int, state: ClusterState, command: JudgeUpdate) -> Admitted:
     """Record the verdict, or fail the update. Raises OutOfSequence if it is about an earlier update."""
-    service, check = state.services.get(command.service), command.check
+    service = state.services.get(command.service)
+    check = command.check
     if service is None or service.spec_version != check.spec_version:
         raise OutOfSequence
     update = service.update

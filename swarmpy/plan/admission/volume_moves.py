@@ -73,9 +73,14 @@ def _report(now: int, state: ClusterState, command: ReportMove) -> Admitted:
             check_move(state, volume.name, volume.node_id, move.target)
             old = state.volume_on(volume.name, move.target) or new_volume(state, volume.name, move.target)
             stale = replace(
-                old, moved_to=volume.node_id, users=(), left_by=(), unclaimed=False, found=False,
+                old,
+                moved_to=volume.node_id,
+                users=(),
+                left_by=(),
+                unclaimed=False,
+                found=False,
                 provisional=False,
-            )  # fmt: skip
+            )
             changes.append(Put(stale, "a move replaces its data"))
     if not changes:
         raise FailedPrecondition("the move was cancelled")

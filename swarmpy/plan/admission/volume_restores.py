@@ -59,7 +59,8 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
         volume = state.volume_on(name, command.node_id) or blank
         _check_idle(volume)
         group.append(replace(volume, restore=replace(restore, requested=True, phase="queued")))
-    target, targets = command.target, restore_planner.Targets(state)
+    target = command.target
+    targets = restore_planner.Targets(state)
     if is_reachable(state.nodes.get(command.node_id)):
         if target not in ("", command.node_id):
             raise FailedPrecondition(
@@ -68,7 +69,8 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
             )
         target = command.node_id
     elif target:
-        node, overwrite = require_node(state, target), restore_of(group[0]).overwrite
+        node = require_node(state, target)
+        overwrite = restore_of(group[0]).overwrite
         obstacle = targets.obstacle(group, node, overwrite=overwrite) if is_reachable(node) else "it is down"
         if obstacle:
             raise FailedPrecondition(
@@ -119,7 +121,8 @@ def _cancel(state: ClusterState, command: CancelRestore) -> list[Change]:
 
 
 def _reported(state: ClusterState, command: ReportRestore) -> Volume:
-    volume, report = state.volumes.get(command.volume), command.restore
+    volume = state.volumes.get(command.volume)
+    report = command.restore
     stored = volume.restore if volume is not None else None
     if volume is None or stored is None or (stored.id, stored.target) != (report.id, report.target):
         raise FailedPrecondition("the restore was cancelled")
@@ -127,8 +130,10 @@ def _reported(state: ClusterState, command: ReportRestore) -> Volume:
 
 
 def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
-    volume, report = _reported(state, command), command.restore
-    in_place, is_first = report.target == volume.node_id, not restore_of(volume).written
+    volume = _reported(state, command)
+    report = command.restore
+    in_place = report.target == volume.node_id
+    is_first = not restore_of(volume).written
     if (
         in_place
         and not report.requested
@@ -153,21 +158,41 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     """Hand the volume's users to the restored copy, and end its hold. What they had is left behind, so that
     a node that returns with it neither gets their tasks nor loses the data. Raises ClusterError.
     """
-    old, restore = _reported(state, command), command.restore
+    old = _reported(state, command)
+    restore = command.restore
     new = state.volume_on(restore.name, restore.target) or new_volume(state, restore.name, restore.target)
     users = tuple(sorted({*old.users, *new.users}))
     new = replace(
-        new, users=users, left_by=(), moved_to="", unclaimed=not users, hold=None, provisional=False,
-        resumed=False, found=False, unwritten=old.unwritten, single_writers=old.single_writers,
-        restored_from=0, options=old.options, restore=None, restored_by=restore.id, missing=False,
-    )  # fmt: skip
+        new,
+        users=users,
+        left_by=(),
+        moved_to="",
+        unclaimed=not users,
+        hold=None,
+        provisional=False,
+        resumed=False,
+        found=False,
+        unwritten=old.unwritten,
+        single_writers=old.single_writers,
+        restored_from=0,
+        options=old.options,
+        restore=None,
+        restored_by=restore.id,
+        missing=False,
+    )
     cause = f"volume {new.name} was restored on node {new.node_name}"
     changes: list[Change] = [Put(as_successor(state, new, old), cause)]
     if old.id != new.id:
         left = replace(
-            old, users=(), left_by=tuple(sorted({*old.left_by, *old.users})), unclaimed=False, found=False,
-            restored_from=0, restore=None, dismissed=features.is_in_use(state, features.VOLUME_CHOICES),
-        )  # fmt: skip
+            old,
+            users=(),
+            left_by=tuple(sorted({*old.left_by, *old.users})),
+            unclaimed=False,
+            found=False,
+            restored_from=0,
+            restore=None,
+            dismissed=features.is_in_use(state, features.VOLUME_CHOICES),
+        )
         left = as_old_copy(state, left) if old.users else left
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
     waiting = (task for task in state.unassigned_tasks() if user_of(task) in users or not users)

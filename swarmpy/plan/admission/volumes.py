@@ -96,7 +96,8 @@ def _release(state: ClusterState, command: ReleaseVolume) -> list[Change]:
 
 
 def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[Change]:
-    source, target = command.node_id, command.moved_to
+    source = command.node_id
+    target = command.moved_to
     changes: list[Change] = []
     for name in command.names:
         old = require_hold(now, state, name, source, command.holder)
@@ -113,14 +114,33 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
         new = state.volume_on(name, target) or new_volume(state, name, target)
         _check_not_held(now, new, command.holder)
         new = replace(
-            new, options=old.options, users=old.users, left_by=(), moved_to="", unclaimed=not old.users,
-            hold=None, provisional=False, resumed=False, found=False, move=None, unwritten=old.unwritten,
-            single_writers=old.single_writers, kept_for=old.kept_for, missing=False,
-        )  # fmt: skip
+            new,
+            options=old.options,
+            users=old.users,
+            left_by=(),
+            moved_to="",
+            unclaimed=not old.users,
+            hold=None,
+            provisional=False,
+            resumed=False,
+            found=False,
+            move=None,
+            unwritten=old.unwritten,
+            single_writers=old.single_writers,
+            kept_for=old.kept_for,
+            missing=False,
+        )
         stale = replace(
-            old, users=(), left_by=(), moved_to=target, unclaimed=False, hold=None, provisional=False,
-            found=False, move=None,
-        )  # fmt: skip
+            old,
+            users=(),
+            left_by=(),
+            moved_to=target,
+            unclaimed=False,
+            hold=None,
+            provisional=False,
+            found=False,
+            move=None,
+        )
         cause = f"volume {name} moved to node {new.node_name}"
         changes += [Put(as_successor(state, new, old), cause), Put(as_old_copy(state, stale), cause)]
     return changes

@@ -134,7 +134,8 @@ def check_join(cluster: Cluster, node: Node) -> None:
 
 def confirm(_now: int, state: ClusterState, command: ConfirmRotation) -> Admitted:
     """Record that a node has completed the current phase. Any other confirmation changes nothing."""
-    cluster, result = state.cluster, Result(id=command.node)
+    cluster = state.cluster
+    result = Result(id=command.node)
     if cluster is None or (rotation := cluster.root_rotation) is None or command.step != step_id(rotation):
         return [], result
     if command.node in rotation.confirmed or command.node not in state.nodes:

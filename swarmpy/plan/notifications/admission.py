@@ -21,7 +21,8 @@ from swarmpy.state.snapshot import ClusterState
 MAX_RECEIVERS = 20
 MAX_QUEUED = 50
 """Messages that wait for one receiver. Beyond that the oldest are dropped, and counted."""
-MIN_BACKOFF, MAX_BACKOFF = 5 * SECOND, 300 * SECOND
+MIN_BACKOFF = 5 * SECOND
+MAX_BACKOFF = 300 * SECOND
 LOST_QUORUM = "lost-quorum/cluster"
 """The key of its alert. No leader ever sees that problem, so the alert ends like any other."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")

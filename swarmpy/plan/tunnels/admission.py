@@ -64,7 +64,8 @@ def _mtu(mtu: int) -> int:
 
 def update(now: int, state: ClusterState, cluster: Cluster, spec: UnderlaySpec) -> list[Change]:
     """Return the changes for new underlay settings. Raises ClusterError."""
-    current, change = cluster.wireguard, cluster.underlay_change
+    current = cluster.wireguard
+    change = cluster.underlay_change
     if change is not None and not change.errors:
         if spec == UnderlaySpec(mode=change.target):
             return []

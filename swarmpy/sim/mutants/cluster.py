@@ -56,11 +56,16 @@ def _overbooks() -> list[Patch]:
     return [(filters.NodeInfo, "add_task", mutated)]
 
 
-@bug("status-unacknowledged", "an agent drops a task status before it is acknowledged", scenario="cluster",
-     faults=("resets", "reset-all", "kill-leader"))  # fmt: skip
+@bug(
+    "status-unacknowledged",
+    "an agent drops a task status before it is acknowledged",
+    scenario="cluster",
+    faults=("resets", "reset-all", "kill-leader"),
+)
 def _status_unacknowledged() -> list[Patch]:
     async def mutated(self: Any, channel: Any) -> None:
-        items, self._pending = tuple(self._pending.items()), {}
+        items = tuple(self._pending.items())
+        self._pending = {}
         self._batch_number += 1
         await channel.send(m.to_body(m.StatusBatch(number=self._batch_number, items=items)))
 
