@@ -33,11 +33,9 @@ nav:
   - How-to:
       - docs/how-to/autolock.md
       - docs/how-to/autoscale.md
-      - docs/how-to/backup.md
       - docs/how-to/bind-mounts.md
       - docs/how-to/canary.md
       - docs/how-to/certificates.md
-      - docs/how-to/check-cluster.md
       - docs/how-to/cloned-nodes.md
       - docs/how-to/dashboard.md
       - docs/how-to/debug-tasks.md
@@ -49,7 +47,6 @@ nav:
       - docs/how-to/migrate-from-swarm.md
       - docs/how-to/monitoring.md
       - docs/how-to/notifications.md
-      - docs/how-to/rebalance.md
       - docs/how-to/recover-quorum.md
       - docs/how-to/remote-access.md
       - docs/how-to/restore-snapshots.md
