@@ -72,6 +72,18 @@ def write_listing(folder: Path) -> None:
     (folder / "README.md").write_text(f"# {folder.relative_to(SOURCE)}\n\n{items}", encoding="utf-8")
 
 
+def check_navigation() -> Iterator[str]:
+    """Report pages that the navigation lacks, and entries without a page. Zensical accepts both."""
+    navigation = (ROOT / "mkdocs.yml").read_text(encoding="utf-8").partition("\nnav:")[2]
+    listed = set(re.findall(r"\S+\.md$", navigation, re.MULTILINE))
+    pages = {str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md")}
+    for page in sorted(pages - listed):
+        yield f"{page} is not in the navigation: add it to mkdocs.yml"
+    for page in sorted(listed):
+        if not (SOURCE / page).exists():
+            yield f"mkdocs.yml lists {page}, which does not exist"
+
+
 def build() -> bool:
     """Run Zensical. It colours its report even in a log, and ends a failed check with a traceback."""
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict"]
@@ -86,7 +98,7 @@ def build() -> bool:
 def main() -> None:
     """Exit with a list of the errors, if there are any."""
     copy_sources()
-    errors = []
+    errors = list(check_navigation())
     for page in sorted(SOURCE.rglob("*.md")):
         convert(page)
         for target in linked_files(page):
