@@ -50,7 +50,8 @@ def _command_section(command: Command, path: str) -> list[str]:
         for flag in sorted(command.flags, key=lambda item: item.name):
             short = f"`-{flag.short}`, " if flag.short else ""
             text = flag_help(flag).replace("|", "\\|")
-            lines.append(f"| {short}`--{flag.name}` | {flag.kind.metavar} | {text.replace('<', '&lt;')} |")
+            value = flag.kind.metavar.replace("|", "\\|")
+            lines.append(f"| {short}`--{flag.name}` | {value} | {text.replace('<', '&lt;')} |")
         lines.append("")
     return lines
 
