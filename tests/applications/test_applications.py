@@ -36,7 +36,14 @@ def test_django_survives_a_migration_and_a_crash(cluster: Cluster, tmp_path: Pat
                 STEPS[name](deployment)
         deployment.assert_nothing_lost()
     cluster.reset()
-    cluster.swarmpy("volume", "rm", "--force", *(f"{STACK}_{name}" for name in ("media", "queue", "data")))
+    for name in ("media", "queue", "data"):
+        remove_volume(cluster, f"{STACK}_{name}")
+
+
+def remove_volume(cluster: Cluster, name: str) -> None:
+    """The managers learn of a task's end some time after its container has stopped."""
+    command = ("volume", "rm", "--force", name)
+    wait_until(lambda: cluster.swarmpy(*command, check=False).returncode == 0, 30, f"{name} is removed")
 
 
 @pytest.fixture

@@ -17,7 +17,8 @@ NODES = ("m1", "w1")
 
 def create(cluster: Cluster, steps: str, replicas: int) -> list[str]:
     """Create the service, and return the addresses to send requests to."""
-    options = ["--route", ROUTE, "--canary", steps, "--replicas", str(replicas), "--update-monitor", "1s"]
+    route = f"{ROUTE},health=/missing"  # STATUS does not affect it, so that a bad version gets requests
+    options = ["--route", route, "--canary", steps, "--replicas", str(replicas), "--update-monitor", "1s"]
     cluster.swarmpy("service", "create", "--name", "shop", *options, WEB_1)
     wait_served(cluster, *NODES)
     return [f"{cluster.lab.node(node).address}:80" for node in NODES]

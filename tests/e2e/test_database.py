@@ -105,7 +105,9 @@ class Database:
             node = self.check()
         self.cluster.kill(node, "node")
         wait_until(lambda: "(waiting for a volume)" in self.service_ls().stdout, 60, "the task waits")
-        assert f"volume rm --force --node {node} app_data" in self.service_ls().stderr
+        advice = self.service_ls().stderr
+        assert "start the node" in advice
+        assert "app_data'" in advice  # and a command for the case that it is gone
         self.cluster.start(node, "node")
         assert self.check() == node
 

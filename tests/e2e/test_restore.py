@@ -44,7 +44,7 @@ def test_service_answers_throughout_and_pushed_images_return(pair: Cluster, tmp_
     tool = push(pair, tmp_path, "tool", "FROM sleeper\nVOLUME /state\n")
     pair.create("app", *ON_WORKER, "-p", "8080:80", image="app")
     created = pair.swarmpy("service", "create", "--name", "tool", *ON_WORKER, "tool")
-    assert "service tool loses the data in /state whenever a task is replaced" in created.stderr
+    assert "service tool: only its image declares a volume at /state" in created.stderr
     pair.create("local", "--constraint", "node.hostname==m1", "--update-monitor", "1ms", "-p", "8081:80")
     pair.wait_running("app", 1)
     pair.swarmpy("backup", *key, backup)

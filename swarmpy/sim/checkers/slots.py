@@ -73,6 +73,7 @@ class SlotChecker(Checker):
                 yield from _check_move_parallelism(new, task)
             if task.desired == TaskState.RUNNING and (before is None or before.desired < TaskState.RUNNING):
                 yield from self._check_restart_delay(new, task)
+                self._allow_overlap_of_move(new, task)
             if before is not None:
                 yield from check_start_first(old, new, before, task)
         if old.tasks is not new.tasks:
@@ -106,8 +107,7 @@ class SlotChecker(Checker):
         moved_start_first = moves.is_move(task) and service.update_order == "start-first"
         moved_start_first |= moves.REBALANCE_LABEL in task.labels
         if moved_start_first or (task.desired == TaskState.RUNNING and is_start_first(service)):
-            siblings = (item for item in new.tasks_of(service.id) if slot_key(item) == slot_key(task))
-            self.overlapping[task.id] = frozenset(sibling.id for sibling in siblings)
+            self._allow_overlap(new, task)
         if before.spec_version != task.spec_version or before.desired == TaskState.REMOVE:
             return  # a new version or a refilled slot is not a restart
         crashed = exited_on_its_own(new.tasks.get(before.id) or before)  # node loss does not count
@@ -125,6 +125,16 @@ class SlotChecker(Checker):
             TaskState.FAILED, TaskState.COMPLETE, TaskState.REJECTED,
         ):  # fmt: skip
             self.earliest_start[task.id] = before.state_since + policy.delay
+
+    def _allow_overlap_of_move(self, state: ClusterState, task: Task) -> None:
+        """A move follows the update order in effect when its task may start, not when it began."""
+        service = state.services.get(task.service_id)
+        if service is not None and moves.is_move(task) and service.update_order == "start-first":
+            self._allow_overlap(state, task)
+
+    def _allow_overlap(self, state: ClusterState, task: Task) -> None:
+        siblings = (item for item in state.tasks_of(task.service_id) if slot_key(item) == slot_key(task))
+        self.overlapping[task.id] = frozenset(sibling.id for sibling in siblings)
 
     def _check_restart_delay(self, state: ClusterState, task: Task) -> Iterator[CheckFailure]:
         """Check the restart delay of a task that may now run, and mark overdue predecessors."""

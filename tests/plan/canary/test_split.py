@@ -61,7 +61,7 @@ class Split:
         assert {names[one] for one in (*vip.canaries, *port.canaries)} == (
             {"canary"} if vip.percent else set()
         )
-        resolver = Resolver({table.id: table}, {})
+        resolver = Resolver({table.id: replace(table, ingress=False)}, {})  # which has no such names
         listed, by_hostname = (
             {names[one] for one in resolver.answer(DnsQuery(table.id, "", name, "A")).addresses}
             for name in ("tasks.web", "same")
