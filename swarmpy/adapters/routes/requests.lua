@@ -5,9 +5,9 @@ local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
 local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
 
-local function now_ms()
-  local now = core.now()
-  return now.sec * 1000 + now.usec // 1000
+-- The clock of `txn.start`. That of `core.now` falls behind it whenever the process is stalled.
+local function now_ms(txn)
+  return txn.f:date(0, "ms")
 end
 
 -- Answers the request. `reason` goes to the access log.
@@ -55,7 +55,7 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
   local counted_in
   while txn.f:be_conn_free() >= 0 and txn.f:stopping() == 0 do
-    if now_ms() >= deadline then
+    if now_ms(txn) >= deadline then
       return unavailable(txn, "hold-timeout")
     end
     advance()
@@ -75,7 +75,7 @@ core.register_action("unanswered", { "tcp-res" }, function(txn, idle_seconds)
   if not txn.req:may_recv() and not txn.req:is_full() then
     return -- it was the client that left
   end
-  if now_ms() + CLOCK_TOLERANCE_MS >= txn:get_var("txn.start") + tonumber(idle_seconds) * 1000 then
+  if now_ms(txn) + CLOCK_TOLERANCE_MS >= txn:get_var("txn.start") + tonumber(idle_seconds) * 1000 then
     pcall(fail, txn, 504, "idle-timeout", "Gateway timeout", "The application did not answer in time.")
   else
     pcall(fail, txn, 502, "unanswered", "Bad gateway", "The application gave no answer.")
