@@ -17,7 +17,7 @@ STATES = {
 @pytest.mark.timeout(900)
 def test_workload_reaches_every_update_state() -> None:
     seen: set[str] = set()
-    for seed in range(3, 13):
+    for seed in range(2, 40):
         cluster = ClusterScenario(seed, duration=40.0, faults=[])
         with quiet_logs():
             assert cluster.run().violation is None
