@@ -7,20 +7,17 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import aclosing
 
-import msgspec
-
 from swarmpy.model.errors import Unavailable
-from swarmpy.model.streams.access_log import AccessEntry, AccessLogReply, AccessLogRequest
-from swarmpy.ports import Body, Channel
+from swarmpy.model.streams.access_log import READ, AccessEntry, AccessLogReply, AccessLogRequest
+from swarmpy.ports import Channel
 from swarmpy.ports.routes import Proxy, ProxyError
 
 MAX_BATCH = 256
 """Entries per message, and entries that may wait for a slow manager."""
 
 
-async def serve(proxy: Proxy | None, channel: Channel, body: Body) -> None:
+async def serve(proxy: Proxy | None, channel: Channel, request: AccessLogRequest) -> None:
     """Send the existing entries and, with `follow`, later ones until the manager closes the stream."""
-    request = msgspec.convert(body, AccessLogRequest)
     if proxy is None or not proxy.is_running():
         raise Unavailable("the proxy is not running: see 'swarmpy net doctor'")
     try:
@@ -30,7 +27,7 @@ async def serve(proxy: Proxy | None, channel: Channel, body: Body) -> None:
     wanted = [entry for entry in existing if entry.at >= request.since]
     for start in range(0, len(wanted), MAX_BATCH):
         await _send(channel, wanted[start : start + MAX_BATCH])
-    await channel.send(msgspec.to_builtins(AccessLogReply(live=True)))
+    await channel.send(READ.encode_reply(AccessLogReply(live=True)))
     if request.follow:
         await _follow(proxy, channel, request, Counter(existing))
 
@@ -64,4 +61,4 @@ async def _follow(
 
 
 async def _send(channel: Channel, entries: Sequence[AccessEntry]) -> None:
-    await channel.send(msgspec.to_builtins(AccessLogReply(entries=tuple(entries))))
+    await channel.send(READ.encode_reply(AccessLogReply(entries=tuple(entries))))

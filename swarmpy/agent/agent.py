@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -62,7 +62,6 @@ from swarmpy.ports import (
     NodeClock,
     RpcTransport,
     Sockets,
-    StreamHandler,
     TaskMounts,
     Volumes,
 )
@@ -75,6 +74,7 @@ from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams import image_transfer
+from swarmpy.streams.calls import Handler, handle
 
 logger = logging.getLogger(__name__)
 
@@ -127,9 +127,15 @@ class _NodeNetwork:
             node_id, engine, state, self.engine_networks, reconciler, call_leader
         )
         self.diagnostics = NodeDiagnostics(
-            node_id, transport, engine, reconciler, self.peer_monitor, lambda: state.standalone_sandboxes,
-            read_host, lambda: self.routes.problems,
-        )  # fmt: skip
+            node_id,
+            transport,
+            engine,
+            reconciler,
+            self.peer_monitor,
+            lambda: state.standalone_sandboxes,
+            read_host,
+            lambda: self.routes.problems,
+        )
         self.host_ports = HostPortFlusher(ports.mesh, state)
         self._trigger = trigger
 
@@ -228,7 +234,7 @@ class Agent:
         self._reconciler, peers, session = self._network.reconciler, self._network.peer_monitor, self._session
         self._tunnel = TunnelSupervisor(self._reconciler, peers, disk, clock, entropy, session.report_tunnel)
         self.disks = DiskMonitor(disks, disk, clock, state, self._on_disk_pressure) if disks else None
-        fetcher, handlers = self._image_components(images, transport)
+        fetcher = self._image_fetcher(images, transport)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
@@ -236,8 +242,8 @@ class Agent:
             devices=self._devices, volumes=volumes, disks=self.disks,
         )  # fmt: skip
         self._volumes = VolumeStreams(volumes, engine, restic)
-        handlers |= self._report_handlers(bind_sources) | snapshot_handlers(volumes, live_volumes, restic)
-        self._streams = StreamServer(transport, handlers | self._access_handlers(task_access))
+        self._streams = StreamServer(transport, self._handlers(task_access, bind_sources, images, fetcher))
+        self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
         self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
 
     @property
@@ -255,7 +261,7 @@ class Agent:
         """The error from a leader that does not know this node, or ""."""
         return self._session.unknown_node_error
 
-    def serve_streams(self, handlers: dict[str, StreamHandler]) -> None:
+    def serve_streams(self, handlers: Iterable[Handler]) -> None:
         """Serve further kinds of streams, which need none of the agent's parts."""
         self._streams.add(handlers)
 
@@ -356,7 +362,8 @@ class Agent:
     async def stop(self) -> None:
         """Stop all components, leaving containers running."""
         current = asyncio.current_task()
-        tasks, self._tasks = [task for task in self._tasks if task is not current], []
+        tasks = [task for task in self._tasks if task is not current]
+        self._tasks = []
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -403,35 +410,42 @@ class Agent:
 
     # ------------------------------------------------------------ components
 
-    def _access_handlers(self, access: TaskAccess | None) -> dict[str, StreamHandler]:
-        if access is None:
-            return {}
-        return TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id).handlers()
-
-    def _report_handlers(self, bind_sources: BindSources | None) -> dict[str, StreamHandler]:
-        """Return the stream handlers for containers, requests, tunnel, volumes, images, disks and binds."""
-        engine, find = self._engine, self._worker.container_of
-        handlers = UsageStreams(engine, find).handlers() | ImageVolumeStreams(engine, find).handlers()
-        handlers |= self._network.routes.handlers() | self._tunnel.handlers() | self._volumes.handlers()
-        handlers[image_transfer.PREPARE] = self._worker.images.serve_prepare
-        handlers |= DiskStreams(self.disks, self._cluster_id).handlers() if self.disks else {}
-        return handlers | (BindSourceStreams(bind_sources).handlers() if bind_sources else {})
+    def _handlers(
+        self,
+        access: TaskAccess | None,
+        bind_sources: BindSources | None,
+        images: ImagePorts | None,
+        fetcher: ImageFetcher | None,
+    ) -> list[Handler]:
+        """Return the handlers of the calls that the agent's own parts serve."""
+        handlers = [
+            *UsageStreams(self._engine, self._worker.container_of).handlers(),
+            *ImageVolumeStreams(self._engine, self._worker.container_of).handlers(),
+            *self._network.routes.handlers(),
+            *self._tunnel.handlers(),
+            *self._volumes.handlers(),
+            handle(image_transfer.PREPARE, self._worker.images.serve_prepare),
+        ]
+        if images and fetcher:
+            handlers += [*ImageStreams(images).handlers(), handle(image_transfer.RECEIVE, fetcher.accept)]
+        if self.disks:
+            handlers += DiskStreams(self.disks, self._cluster_id).handlers()
+        if bind_sources:
+            handlers += BindSourceStreams(bind_sources).handlers()
+        if access:
+            tasks = TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id)
+            handlers += tasks.handlers()
+        return handlers
 
     def tunnel_state(self) -> str:
         """Return `NodeView.tunnel`."""
         return self._tunnel.state([key for key, _ in self.managers if key != self._node_id])
 
-    def _image_components(
-        self, ports: ImagePorts | None, transport: RpcTransport
-    ) -> tuple[ImageFetcher | None, dict[str, StreamHandler]]:
-        if ports is None:
-            return None, {}
-
+    def _image_fetcher(self, ports: ImagePorts | None, transport: RpcTransport) -> ImageFetcher | None:
         def managers() -> list[tuple[str, str]]:
             return [(one, self._session.dial_address(at)) for one, at in self.managers]
 
-        fetcher = ImageFetcher(ports, self._engine, transport, managers, self._node_facts)
-        return fetcher, ImageStreams(ports).handlers() | {image_transfer.RECEIVE: fetcher.accept}
+        return ImageFetcher(ports, self._engine, transport, managers, self._node_facts) if ports else None
 
     def _node_facts(self) -> NodeContext:
         description = self.description

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Reply, Request, Source
-from swarmpy.ports import Body, Channel, StreamHandler
 from swarmpy.ports.bind_sources import BindSources
+from swarmpy.streams.calls import Handler, answer
 
 
 class BindSourceStreams:
@@ -16,24 +14,24 @@ class BindSourceStreams:
     def __init__(self, sources: BindSources) -> None:
         self._sources = sources
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        return {INSPECT: self._inspect, CREATE: self._create}
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [answer(INSPECT, self._inspect), answer(CREATE, self._create)]
 
-    async def _inspect(self, channel: Channel, body: Body) -> None:
+    async def _inspect(self, request: Request) -> Reply:
         found: dict[str, Source] = {}
         problem = ""
-        for path, details in msgspec.convert(body, Request).paths.items():
+        for path, details in request.paths.items():
             try:
                 found[path] = await self._sources.inspect(path, details=details)
             except OSError as error:
                 problem = problem or f"cannot read {path}: {error.strerror}"
-        await channel.send(msgspec.to_builtins(Reply(sources=found, problem=problem)))
+        return Reply(sources=found, problem=problem)
 
-    async def _create(self, channel: Channel, body: Body) -> None:
-        for path in msgspec.convert(body, Request).paths:
+    async def _create(self, request: Request) -> Reply:
+        for path in request.paths:
             try:
                 await self._sources.create(path)
             except OSError as error:
                 raise FailedPrecondition(f"cannot create it: {error.strerror}; use another path") from None
-        await channel.send(msgspec.to_builtins(Reply()))
+        return Reply()

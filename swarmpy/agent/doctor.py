@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.model.streams.doctor import KIND, Time
-from swarmpy.ports import Body, Channel, Clock, StreamHandler
+from swarmpy.model.calls import Empty
+from swarmpy.model.streams.doctor import EXAMINE, Time
+from swarmpy.ports import Channel, Clock
 from swarmpy.ports.doctor import HostDoctor
+from swarmpy.streams.calls import Handler, handle
 
 
-def doctor_handlers(doctor: HostDoctor | None, clock: Clock) -> dict[str, StreamHandler]:
-    """Return the handlers by stream kind."""
+def doctor_handlers(doctor: HostDoctor | None, clock: Clock) -> list[Handler]:
+    """Return the handler, if the node can examine its host."""
 
-    async def serve(channel: Channel, _params: Body) -> None:
+    async def serve(channel: Channel, _request: Empty) -> None:
         assert doctor is not None
         await channel.recv()
         await channel.send(msgspec.to_builtins(Time(clock.now())))
-        await channel.send(msgspec.to_builtins(await doctor.examine()))
+        await channel.send(EXAMINE.encode_reply(await doctor.examine()))
 
-    return {KIND: serve} if doctor else {}
+    return [handle(EXAMINE, serve)] if doctor else []

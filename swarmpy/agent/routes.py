@@ -12,18 +12,18 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from swarmpy.agent import access_log
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.agent.task_traffic import TaskHistory
+from swarmpy.model.calls import Empty
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.streams import traffic
 from swarmpy.model.streams.access_log import READ as ACCESS_LOG
-from swarmpy.ports import Body, Channel, NetworkPorts, StreamHandler
+from swarmpy.ports import NetworkPorts
 from swarmpy.ports.routes import Proxy, ProxyError
+from swarmpy.streams.calls import Handler, answer, handle
 
 if TYPE_CHECKING:
     from swarmpy.model.routes import Certificates, ProxyConfig
@@ -49,7 +49,9 @@ class RouteProxy:
         on_applied: Callable[[int, tuple[str, ...]], None],
     ) -> None:
         self._node_id = node_id
-        self._ports, self._source, self._on_applied = ports, source, on_applied
+        self._ports = ports
+        self._source = source
+        self._on_applied = on_applied
         self.proxy: Proxy | None = None
         """None while the node has no routes."""
         self.problems: tuple[str, ...] = ()
@@ -62,12 +64,14 @@ class RouteProxy:
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
         self._seq = self._session_number = 0
-        self._wake, self._interval = asyncio.Event(), CHECK_INTERVAL
+        self._wake = asyncio.Event()
+        self._interval = CHECK_INTERVAL
         self._throttle = drift_throttle(5.0)
 
     def set_certificates(self, certificates: Certificates) -> None:
         """Replace all certificates. Until the first call, the proxy keeps those that it has."""
-        self._certificates, self._planned = certificates, None
+        self._certificates = certificates
+        self._planned = None
         self.changed()
 
     def begin_session(self) -> None:
@@ -98,13 +102,15 @@ class RouteProxy:
             return
         if self.proxy is None and host.in_use():
             self.proxy = host.open()
-        clock, is_check = asyncio.get_running_loop().time, False
+        clock = asyncio.get_running_loop().time
+        is_check = False
         while True:
             self._wake.clear()
             if self.proxy is None and self._table() is not None:
                 self.proxy = host.open()
             started = clock()
-            waiters, self._waiters = self._waiters, []
+            waiters = self._waiters
+            self._waiters = []
             if self.proxy is not None:
                 await self._reconcile(self.proxy)
             for waiter in waiters:
@@ -113,14 +119,17 @@ class RouteProxy:
                 self._throttle.record_run(started, clock())
             if self.proxy is not None and self._history.is_due(clock()):
                 self._history.checkpoint(clock(), await self._count_tasks(self.proxy))
-            delay, is_check = max(self._interval, self._throttle.delay(clock())), True
+            delay = max(self._interval, self._throttle.delay(clock()))
+            is_check = True
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay if self.proxy else None):
                     await self._wake.wait()
                     is_check = False
 
     async def _reconcile(self, proxy: Proxy) -> None:
-        seq, session, table = self._seq, self._session_number, self._table()
+        seq = self._seq
+        session = self._session_number
+        table = self._table()
         if (
             table is not None
             and table.id not in (self._source().links.cached or ())
@@ -137,8 +146,11 @@ class RouteProxy:
                 busy = await proxy.busy_tasks()
             elif self._source().complete:
                 await proxy.stop()
-                self.proxy, self._planned, self.problems = None, None, ()
-            self._interval, self._error = CHECK_INTERVAL, ""
+                self.proxy = None
+                self._planned = None
+                self.problems = ()
+            self._interval = CHECK_INTERVAL
+            self._error = ""
         except ProxyError as error:
             self._error = str(error)
             self._interval = min(2 * self._interval, MAX_RETRY_INTERVAL)
@@ -183,30 +195,30 @@ class RouteProxy:
             await self._count()
         return self._counted
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        return {
-            traffic.READ: self._serve_totals,
-            traffic.PROXY_STATUS: self._serve_status,
-            ACCESS_LOG: lambda channel, body: access_log.serve(self.proxy, channel, body),
-        }
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [
+            answer(traffic.READ, self._serve_totals),
+            answer(traffic.PROXY_STATUS, self._serve_status),
+            handle(ACCESS_LOG, lambda channel, request: access_log.serve(self.proxy, channel, request)),
+        ]
 
-    async def _serve_status(self, channel: Channel, _body: Body) -> None:
+    async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
         if self.proxy is not None:
             self._waiters.append(passed := asyncio.Event())
             self._wake.set()
             await passed.wait()
         is_running = self.proxy is not None and self.proxy.is_running()
-        await channel.send({"problem": self._error or ("" if is_running else "its proxy is not running")})
+        return traffic.ProxyStatus(self._error or ("" if is_running else "its proxy is not running"))
 
-    async def _serve_totals(self, channel: Channel, body: Body) -> None:
-        wanted = msgspec.convert(body, traffic.Query).tasks
+    async def _serve_totals(self, query: traffic.Query) -> traffic.Totals:
+        wanted = query.tasks
         services = await self._count()
         counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
         if counted is None:
             raise Unavailable("its proxy did not report on its tasks")
         tasks = {key: self._history.complete(key, counted[key]) for key in wanted if key in counted}
-        await channel.send(msgspec.to_builtins(traffic.Totals(services, tasks)))
+        return traffic.Totals(services, tasks)
 
     async def wipe(self) -> None:
         """Stop the proxy and delete its certificates. The tables must have been cleared."""

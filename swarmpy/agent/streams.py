@@ -5,20 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 
 from swarmpy import __version__
 from swarmpy.model.errors import ClusterError, Internal, Unavailable, Unimplemented
 from swarmpy.model.messages import StreamRequest
 from swarmpy.model.streams import task_access as task_streams
-from swarmpy.ports import Channel, RemoteError, RpcTransport, StreamHandler, TransportError
+from swarmpy.ports import Channel, RemoteError, RpcTransport, TransportError
+from swarmpy.streams.calls import Handler
 
 logger = logging.getLogger(__name__)
 
 MAX_STREAMS = 64
 """Maximum concurrent streams. Each uses a connection, and possibly a child process."""
-OWN_LIMITS = {task_streams.EXEC: 128, task_streams.READ: 128, task_streams.CONNECT: 256}
+OWN_LIMITS = {task_streams.EXEC.kind: 128, task_streams.READ.kind: 128, task_streams.CONNECT.kind: 256}
 """Limits of the kinds that users keep open. They are counted apart, so that they cannot starve the others."""
 LINGER_TIMEOUT = 60.0
 """Seconds that a stream stays open after its handler has ended."""
@@ -35,15 +36,16 @@ async def _linger(channel: Channel) -> None:
 
 
 class StreamServer:
-    """Serves stream requests, each in its own asyncio task. `handlers` are keyed by kind."""
+    """Serves stream requests, each in its own asyncio task."""
 
-    def __init__(self, transport: RpcTransport, handlers: Mapping[str, StreamHandler]) -> None:
-        self._transport, self._handlers = transport, dict(handlers)
+    def __init__(self, transport: RpcTransport, handlers: Iterable[Handler]) -> None:
+        self._transport = transport
+        self._handlers = dict(handlers)
         self._streams: dict[str, asyncio.Task[None]] = {}
         self._open: Counter[str] = Counter()
         """The number of streams by kind in `OWN_LIMITS`, and under "" of all other kinds."""
 
-    def add(self, handlers: Mapping[str, StreamHandler]) -> None:
+    def add(self, handlers: Iterable[Handler]) -> None:
         """Serve these kinds too."""
         self._handlers.update(handlers)
 

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
+from swarmpy.model.calls import NodeCall
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.streams import task_access as ts
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
@@ -22,11 +23,11 @@ from swarmpy.ports import (
     Engine,
     EngineError,
     EngineUnavailableError,
-    StreamHandler,
     TaskMounts,
 )
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams import tunnel
+from swarmpy.streams.calls import Handler
 
 P = TypeVar("P", ts.RequestParams, ts.ExecParams, ts.ConnectParams)
 
@@ -56,26 +57,30 @@ class TaskStreams:
     def __init__(
         self, access: TaskAccess, engine: Engine, mounts: TaskMounts, cluster_id: str, node_id: str
     ) -> None:
-        self._access, self._engine, self._mounts = access, engine, mounts
+        self._access = access
+        self._engine = engine
+        self._mounts = mounts
         self._own_labels = {CLUSTER_LABEL: cluster_id, NODE_LABEL: node_id}
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        return {
-            ts.REQUEST: self._guarded(ts.RequestParams, self._request),
-            ts.READ: self._guarded(ts.RequestParams, self._request),
-            ts.EXEC: self._guarded(ts.ExecParams, self._exec),
-            ts.CONNECT: self._guarded(ts.ConnectParams, self._connect),
-        }
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [
+            self._guarded(ts.REQUEST, self._request),
+            self._guarded(ts.READ, self._request),
+            self._guarded(ts.EXEC, self._exec),
+            self._guarded(ts.CONNECT, self._connect),
+        ]
 
-    def _guarded(self, kind: type[P], handler: Callable[[Channel, P], Awaitable[None]]) -> StreamHandler:
+    def _guarded(
+        self, call: NodeCall[P, ts.Reply], handler: Callable[[Channel, P], Awaitable[None]]
+    ) -> Handler:
         """Wrap a handler with the checks of its peer and its target, and convert its errors."""
 
         async def serve(channel: Channel, body: Body) -> None:
             if channel.peer.role != "manager":
                 raise PermissionDenied("only a manager may reach into a task")
             try:
-                params = msgspec.convert(body, kind)
+                params = call.decode_request(body)
                 await self._check(params.target)
                 await tunnel.race(_keep_alive(channel), run(channel, params))
             except msgspec.ValidationError as error:
@@ -90,7 +95,7 @@ class TaskStreams:
             while True:  # the manager closes first: closing here would discard output that is not sent yet
                 await channel.recv()
 
-        return serve
+        return Handler(call.kind, serve)
 
     async def _check(self, target: ts.Target) -> None:
         container = await self._engine.inspect(target.container)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-import msgspec
-
 from swarmpy.model.streams.usage import READ, Counters, UsageReply, UsageRequest
 from swarmpy.plan.agent.tasks.model import Container
-from swarmpy.ports import Body, Channel, Engine, EngineError, StreamHandler
+from swarmpy.ports import Channel, Engine, EngineError
+from swarmpy.streams.calls import Handler, handle
 
 READ_TIMEOUT = 3.0
 """Seconds for reading all containers. Older Engines answer at the next tick of a one-second timer."""
@@ -21,18 +20,19 @@ class UsageStreams:
     """Serves the usage streams of one node. `container_of` finds a task's container."""
 
     def __init__(self, engine: Engine, container_of: Callable[[str], Container | None]) -> None:
-        self._engine, self._container_of = engine, container_of
+        self._engine = engine
+        self._container_of = container_of
         self._reads = asyncio.Semaphore(MAX_READS)
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        return {READ: self._serve}
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [handle(READ, self._serve)]
 
-    async def _serve(self, channel: Channel, body: Body) -> None:
+    async def _serve(self, channel: Channel, request: UsageRequest) -> None:
         while True:  # until the manager closes the stream
-            reply = await self._read(msgspec.convert(body, UsageRequest).tasks)
-            await channel.send(msgspec.to_builtins(reply))
-            body = await channel.recv()
+            reply = await self._read(request.tasks)
+            await channel.send(READ.encode_reply(reply))
+            request = READ.decode_request(await channel.recv())
 
     async def _read(self, tasks: tuple[str, ...]) -> UsageReply:
         found: dict[str, Counters] = {}

@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
 from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams import volumes as vs
@@ -21,11 +22,11 @@ from swarmpy.ports import (
     EngineError,
     EngineUnavailableError,
     StagedVolume,
-    StreamHandler,
     VolumeError,
     Volumes,
 )
 from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.calls import Handler, answer, handle
 
 logger = logging.getLogger(__name__)
 
@@ -45,21 +46,23 @@ class VolumeStreams:
     def __init__(
         self, volumes: Volumes, engine: Engine, restic: Callable[[], Restic | None] = lambda: None
     ) -> None:
-        self._volumes, self._engine, self._restic = volumes, engine, restic
+        self._volumes = volumes
+        self._engine = engine
+        self._restic = restic
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        kinds = {
-            vs.LIST: self._list,
-            vs.MARK: self._mark,
-            vs.REMOVE: self._remove,
-            vs.EXPORT: self._export,
-            vs.IMPORT: self._import,
-            vs.SEND: self._send,
-            vs.RECEIVE: self._receive,
-            vs.RESTORE: self._restore,
-        }
-        return {kind: _with_cluster_errors(handler) for kind, handler in kinds.items()}
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        handlers = [
+            handle(vs.LIST, self._list),
+            answer(vs.MARK, self._mark),
+            answer(vs.REMOVE, self._remove),
+            handle(vs.EXPORT, self._export),
+            handle(vs.IMPORT, self._import),
+            handle(vs.SEND, self._send),
+            handle(vs.RECEIVE, self._receive),
+            handle(vs.RESTORE, self._restore),
+        ]
+        return [_with_cluster_errors(handler) for handler in handlers]
 
     async def remove_abandoned(self) -> None:
         """Remove what interrupted imports left behind, retrying until that succeeds."""
@@ -70,8 +73,7 @@ class VolumeStreams:
                 logger.debug("cannot remove abandoned staging volumes, retrying: error=%s", error)
             await asyncio.sleep(CLEANUP_RETRY_INTERVAL)
 
-    async def _list(self, channel: Channel, body: Body) -> None:
-        params = msgspec.convert(body, vs.ListParams)
+    async def _list(self, channel: Channel, params: vs.ListParams) -> None:
         volumes = await self._volumes.find(params.name)
         if params.survey:
             volumes = [await self._surveyed(volume) for volume in volumes if volume.name in params.survey]
@@ -82,8 +84,8 @@ class VolumeStreams:
                         with suppress(VolumeError):  # removed meanwhile
                             volumes[index] = replace(volume, size=await self._volumes.size(volume))
         for volume in volumes:
-            await channel.send({"volume": msgspec.to_builtins(volume)})
-        await channel.send({"end": True})
+            await channel.send(vs.LIST.encode_reply(vs.ListReply(volume=volume)))
+        await channel.send(vs.LIST.encode_reply(vs.ListReply(end=True)))
 
     async def _surveyed(self, volume: vs.LocalVolume) -> vs.LocalVolume:
         empty = False
@@ -91,14 +93,13 @@ class VolumeStreams:
             empty = volume.on_disk and await self._volumes.is_empty(volume)
         return replace(volume, empty=empty, mark=await self._volumes.read_mark(volume))
 
-    async def _mark(self, channel: Channel, body: Body) -> None:
-        params = msgspec.convert(body, vs.MarkParams)
+    async def _mark(self, params: vs.MarkParams) -> Done:
         await self._volumes.write_mark(params.name, params.mark)
-        await channel.send({"end": True})
+        return DONE
 
-    async def _remove(self, channel: Channel, body: Body) -> None:
+    async def _remove(self, params: vs.RemoveParams) -> Done:
         """Remove a volume, and first the containers of finished tasks, which would keep it in use."""
-        volume = await self._get(msgspec.convert(body, vs.VolumeParams).name)
+        volume = await self._get(params.name)
         if users := [item.name for item in volume.containers if item.running or not item.task_id]:
             raise FailedPrecondition(
                 f"volume {volume.name} is in use by container {', '.join(users)}: remove that first"
@@ -107,10 +108,10 @@ class VolumeStreams:
             await self._engine.remove(container.id, keep_volumes=True)  # its image's may be kept
         await self._volumes.remove(volume.name)
         logger.info("volume removed: volume=%s", volume.name)
-        await channel.send({"end": True})
+        return DONE
 
-    async def _export(self, channel: Channel, body: Body) -> None:
-        params, checksum = msgspec.convert(body, vs.VolumeParams), vs.Checksum()
+    async def _export(self, channel: Channel, params: vs.VolumeParams) -> None:
+        checksum = vs.Checksum()
         volume = await self._get(params.name)
         vs.check_access(volume, idle=params.idle)
         async with aclosing(self._volumes.archive(volume)) as archive:
@@ -118,18 +119,17 @@ class VolumeStreams:
                 checksum.update(data)
                 await channel.send({"data": data})
         vs.check_access(await self._get(params.name), idle=params.idle)
-        await channel.send({"end": msgspec.to_builtins(checksum)})
+        await channel.send(vs.EXPORT.encode_reply(vs.ExportReply(checksum)))
 
-    async def _import(self, channel: Channel, body: Body) -> None:
-        params = msgspec.convert(body, vs.ImportParams)
+    async def _import(self, channel: Channel, params: vs.ImportParams) -> None:
         await self._check_target(params, idle=False)  # the manager stops tasks only for the commit
         async with self._volumes.stage(params.size) as staged:
             await channel.send({"ready": True})
             await staged.extract(_receive_archive(channel))
             await self._commit(channel, staged, params)
 
-    async def _send(self, channel: Channel, body: Body) -> None:
-        name = msgspec.convert(body, vs.VolumeParams).name
+    async def _send(self, channel: Channel, params: vs.VolumeParams) -> None:
+        name = params.name
         vs.check_access(volume := await self._get(name))
         if obstacle := await self._volumes.check_incremental(volume):
             raise Unimplemented(obstacle)
@@ -140,8 +140,7 @@ class VolumeStreams:
             if kind is vs.Pass.VERIFY:
                 vs.check_access(await self._get(name), idle=True)
 
-    async def _receive(self, channel: Channel, body: Body) -> None:
-        params = msgspec.convert(body, vs.ImportParams)
+    async def _receive(self, channel: Channel, params: vs.ImportParams) -> None:
         if obstacle := await self._volumes.check_incremental():
             raise Unimplemented(obstacle)
         await self._check_target(params, idle=False)
@@ -153,8 +152,7 @@ class VolumeStreams:
                 first = False
             await self._commit(channel, staged, params)
 
-    async def _restore(self, channel: Channel, body: Body) -> None:
-        params = msgspec.convert(body, vs.RestoreParams)
+    async def _restore(self, channel: Channel, params: vs.RestoreParams) -> None:
         if (restic := self._restic()) is None:
             raise Unimplemented("this node cannot read snapshots")
         await self._check_target(params.target, idle=False)
@@ -177,7 +175,7 @@ class VolumeStreams:
             await self._check_target(params, idle=True)
             await staged.commit(params)
             logger.info("volume imported: volume=%s", params.name)
-            await channel.send({"end": True})  # before the cleanup, which may delete much old data
+            await channel.send(msgspec.to_builtins(DONE))  # before the cleanup, which may take long
 
     async def _check_target(self, params: vs.ImportParams, *, idle: bool) -> None:
         for volume in await self._volumes.find(params.name):
@@ -196,7 +194,8 @@ class _ChannelLink:
     """Implements `CopyLink` with the `data` and `bytes` messages of a stream."""
 
     def __init__(self, channel: Channel) -> None:
-        self._channel, self._next_report = channel, 0.0
+        self._channel = channel
+        self._next_report = 0.0
 
     async def read(self) -> bytes:
         return msgspec.convert((await self._channel.recv()).get("data"), bytes)
@@ -212,7 +211,9 @@ class _ChannelLink:
 
 async def _report_size(channel: Channel, staged: StagedVolume, until: asyncio.Task[None]) -> None:
     """Send the staged bytes until the task ends. Sending fails once the manager has given up."""
-    loop, interval, size = asyncio.get_running_loop(), SIZE_INTERVAL, 0
+    loop = asyncio.get_running_loop()
+    interval = SIZE_INTERVAL
+    size = 0
     while not (await asyncio.wait([until], timeout=interval))[0]:
         started = loop.time()
         with suppress(VolumeError):
@@ -240,13 +241,13 @@ async def _receive_archive(channel: Channel) -> AsyncIterator[bytes]:
         raise Unavailable("the archive was corrupted in transit: try again")
 
 
-def _with_cluster_errors(handler: StreamHandler) -> StreamHandler:
+def _with_cluster_errors(handler: Handler) -> Handler:
     async def serve(channel: Channel, params: Body) -> None:
         try:
-            await handler(channel, params)
+            await handler.serve(channel, params)
         except EngineUnavailableError as error:
             raise Unavailable(str(error)) from None
         except (EngineError, ResticError, VolumeError) as error:
             raise FailedPrecondition(str(error)) from None
 
-    return serve
+    return Handler(handler.kind, serve)

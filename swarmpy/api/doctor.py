@@ -12,9 +12,10 @@ import msgspec
 from swarmpy.api import lookup
 from swarmpy.api.render import Json
 from swarmpy.api.summary import problem_row
+from swarmpy.model.calls import Empty
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.doctor import KIND, Report, Time
+from swarmpy.model.streams.doctor import EXAMINE, Time
 from swarmpy.plan import features
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problems import survival
@@ -26,9 +27,9 @@ from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.ports import Clock, ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import open_call, supports
 from swarmpy.streams.fan_out import ask_each
 
-NODE_TIMEOUT = 20.0
 TIME_SLICE = 0.005
 """Seconds of computing before other work gets a turn on the event loop."""
 CAVEAT = "Losses are simulated with reservations, not real use of CPU and memory. Nothing was changed."
@@ -84,15 +85,15 @@ async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -
     async def ask(node: Node) -> str:
         if not is_reachable(node):
             return "the node is down"
-        if features.node_level(node.description) < features.DOCTOR.level:
-            return f"the node needs swarmpy {features.VERSIONS[features.DOCTOR.level]} to report"
-        async with asyncio.timeout(NODE_TIMEOUT), control.open_stream(node, KIND, {}) as stream:
+        if not supports(node, EXAMINE):
+            return f"the node needs swarmpy {features.VERSIONS[EXAMINE.level]} to report"
+        async with open_call(control.open_stream, node, EXAMINE, Empty()) as stream:
             sent, started = clock.now(), clock.monotonic()
             await stream.send({})
             theirs = msgspec.convert(await stream.recv(), Time).now
             half = int((clock.monotonic() - started) * SECOND / 2)
             answers.offsets[node.id] = Offset(theirs - sent - half, half)
-            answers.findings[node.id] = msgspec.convert(await stream.recv(), Report).findings
+            answers.findings[node.id] = (await stream.reply()).findings
         return ""
 
     answers.failures = await ask_each(state.nodes, ask)

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
-
-import msgspec
-
 from swarmpy.api.render import Json
+from swarmpy.model.calls import Empty
 from swarmpy.model.network.diagnostics import Finding
-from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelReport
+from swarmpy.model.network.tunnels import REPORT, TunnelReport
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.tunnels import peers
 from swarmpy.plan.tunnels.config import members
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
-
-NODE_TIMEOUT = 5.0
 
 
 async def report(control: ControlPlane, state: ClusterState, only: Node | None) -> Json:
@@ -66,9 +62,9 @@ async def _ask_nodes(
     async def ask(node: Node) -> str:
         if not is_reachable(node):
             return f"node {node.hostname} is down"
-        async with asyncio.timeout(NODE_TIMEOUT), control.open_stream(node, REPORT_STREAM, {}) as stream:
+        async with open_call(control.open_stream, node, REPORT, Empty()) as stream:
             await stream.send({})
-            reports[node.id] = msgspec.convert(await stream.recv(), TunnelReport)
+            reports[node.id] = await stream.reply()
         return ""
 
     return reports, await ask_each((node for node, _ in members(state)), ask)

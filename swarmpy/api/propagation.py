@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 
 from swarmpy.api import render
+from swarmpy.model.calls import Empty
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.streams.traffic import PROXY_STATUS
@@ -14,10 +14,8 @@ from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.releases import history, outcome
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import call_node, supports
 from swarmpy.streams.fan_out import ask_each
-
-PROXY_TIMEOUT = 10.0
-"""Seconds for a node to bring its proxy up to date and answer."""
 
 
 async def status(
@@ -45,11 +43,9 @@ async def _failing_proxies(control: ControlPlane, nodes: list[Node]) -> dict[str
     """Acknowledgements cover neither certificates nor a proxy that does not start, so the nodes are asked."""
 
     async def ask(node: Node) -> str:
-        async with asyncio.timeout(PROXY_TIMEOUT), control.open_stream(node, PROXY_STATUS, {}) as stream:
-            return str((await stream.recv()).get("problem", ""))
+        return (await call_node(control.open_stream, node, PROXY_STATUS, Empty())).problem
 
-    level = features.PROPAGATION.level
-    return await ask_each((node for node in nodes if features.node_level(node.description) >= level), ask)
+    return await ask_each((node for node in nodes if supports(node, PROXY_STATUS)), ask)
 
 
 def _ending_releases(now: int, state: ClusterState, services: Sequence[Service]) -> list[str]:

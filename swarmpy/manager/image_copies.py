@@ -9,6 +9,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Task
 from swarmpy.ports import ControlPlane
 from swarmpy.streams import image_transfer as transfer
+from swarmpy.streams.calls import open_call
 
 logger = logging.getLogger(__name__)
 
@@ -16,13 +17,15 @@ logger = logging.getLogger(__name__)
 async def relay(control: ControlPlane, target: Node, key: str, sources: list[tuple[Node, Task]]) -> None:
     """Send `target` the image from the first source that can export it, or why none could."""
     try:
-        async with control.open_stream(target, transfer.RECEIVE, {"id": key}) as receiver:
+        async with open_call(
+            control.open_stream, target, transfer.RECEIVE, transfer.ReceiveParams(id=key)
+        ) as receiver:
             errors = []
             for source, task in sources:
-                params = {"task": task.id, "keep": source.role is Role.MANAGER}
+                params = transfer.ExportParams(task=task.id, keep=source.role is Role.MANAGER)
                 offered = False
                 try:
-                    async with control.open_stream(source, transfer.EXPORT, params) as sender:
+                    async with open_call(control.open_stream, source, transfer.EXPORT, params) as sender:
                         await transfer.relay_offer(sender, receiver)
                         offered = True
                         await transfer.relay_blobs(sender, receiver)

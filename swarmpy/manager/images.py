@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.image_copies import relay
 from swarmpy.manager.store import Store
+from swarmpy.model.calls import Empty
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
@@ -27,6 +28,7 @@ from swarmpy.ports import Body, ControlPlane, Peer
 from swarmpy.ports.images import BlobStore
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import image_transfer as transfer
+from swarmpy.streams.calls import open_call
 
 logger = logging.getLogger(__name__)
 
@@ -43,8 +45,11 @@ class ImageReplica:
     """Keeps the blob store of the manager `node_id` equal to the images in the cluster state."""
 
     def __init__(self, node_id: str, store: BlobStore, control: ControlPlane) -> None:
-        self._node_id, self._store, self._control = node_id, store, control
-        self._changed, self._incomplete = asyncio.Event(), False
+        self._node_id = node_id
+        self._store = store
+        self._control = control
+        self._changed = asyncio.Event()
+        self._incomplete = False
         self._unwatch: Callable[[], None] = lambda: None
         self._repairs: asyncio.Task[None] | None = None
         self._transfers: dict[asyncio.Task[None], str] = {}
@@ -81,8 +86,10 @@ class ImageReplica:
 
         With `copy`, the image is a registry's, and comes from another node.
         """
-        state, image_id = await self._control.read_state(), str(body.get("image"))
-        node, image = state.nodes.get(peer.node_id), state.images.get(image_id)
+        state = await self._control.read_state()
+        image_id = str(body.get("image"))
+        node = state.nodes.get(peer.node_id)
+        image = state.images.get(image_id)
         if node is not None and (key := str(body.get("copy") or "")):
             self._start(
                 node, partial(relay, self._control, node, key, image_copies.sources(state, node, key))
@@ -107,9 +114,9 @@ class ImageReplica:
 
     async def _send(self, node: Node, image: Image) -> None:
         content = {key: value for key, value in msgspec.to_builtins(image).items() if key in SENT_FIELDS}
-        params = {"id": image.id, "image": content}
+        params = transfer.ReceiveParams(id=image.id, image=content)
         try:
-            async with self._control.open_stream(node, transfer.RECEIVE, params) as stream:
+            async with open_call(self._control.open_stream, node, transfer.RECEIVE, params) as stream:
                 await transfer.send_blobs(stream, self._store, images.blob_sizes([image]))
         except ClusterError as error:
             logger.info("image transfer ended: image=%s node=%s reason=%s", image.id, node.hostname, error)
@@ -125,7 +132,8 @@ class ImageReplica:
             self._repairs = asyncio.create_task(self._maintain(), name="image-repair")
 
     async def _maintain(self) -> None:
-        retry, last_logged = MIN_RETRY_INTERVAL, ""
+        retry = MIN_RETRY_INTERVAL
+        last_logged = ""
         while True:
             self._changed.clear()
             try:
@@ -136,10 +144,12 @@ class ImageReplica:
                     logger.warning("cannot repair the image store, retrying: error=%s", error)
                 last_logged = error.message
                 await asyncio.sleep(MIN_RETRY_INTERVAL)
-                delay, retry = retry - MIN_RETRY_INTERVAL, min(2 * retry, CHECK_INTERVAL)
+                delay = retry - MIN_RETRY_INTERVAL
+                retry = min(2 * retry, CHECK_INTERVAL)
                 await self._wait_for_change(delay)
             else:
-                retry, last_logged = MIN_RETRY_INTERVAL, ""
+                retry = MIN_RETRY_INTERVAL
+                last_logged = ""
                 await self._wait_for_change(CHECK_INTERVAL)
 
     async def _wait_for_change(self, seconds: float) -> None:
@@ -181,15 +191,15 @@ class ImageReplica:
         return False
 
     async def _copy_from_store(self, node: Node, image: Image) -> None:
-        async with self._control.open_stream(node, transfer.SERVE, {}) as stream:
+        async with open_call(self._control.open_stream, node, transfer.SERVE, Empty()) as stream:
             await transfer.copy_missing(stream, self._store, image)
 
     async def _copy_from_engine(self, node: Node, image: Image) -> None:
         """Copy an image that is in no store, as after a restore. The node is not trusted: each blob
         must have a digest from the cluster state or from the image's configuration.
         """
-        params = {"id": image.id, "keep": not _is_worker(node)}
-        async with self._control.open_stream(node, transfer.EXPORT, params) as stream:
+        params = transfer.ExportParams(id=image.id, keep=not _is_worker(node))
+        async with open_call(self._control.open_stream, node, transfer.EXPORT, params) as stream:
             exported = await transfer.receive_export(stream, image)
             if exported.layers != image.layers:  # pushed compressed, but this Engine keeps no such blobs
                 await transfer.copy_missing(stream, self._store, replace(image, layers=()))

@@ -12,7 +12,7 @@ from swarmpy.manager.store import Store
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.ports import Clock, Entropy
 from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.volume_copy import OpenStream
+from swarmpy.streams.calls import OpenStream
 
 T = TypeVar("T")
 

@@ -6,21 +6,18 @@ import asyncio
 from collections import deque
 from collections.abc import Collection
 
-import msgspec
 from msgspec.structs import replace
 
-from swarmpy.manager.usage import OpenStream
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.traffic import READ, Query, TaskTraffic, Totals, Traffic, Versions
-from swarmpy.plan.features import ROUTES, node_level
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import OpenStream, call_node, supports
 from swarmpy.streams.fan_out import ask_each
 
-NODE_TIMEOUT = 4.0
-"""Seconds for a node to connect and reply."""
-MIN_PERIOD, MAX_PERIOD = 1.0, 30.0
-"""The range of seconds over which `TrafficMeter` measures."""
+MIN_PERIOD = 1.0
+MAX_PERIOD = 30.0
+"""`TrafficMeter` measures over at least MIN_PERIOD seconds, and at most this many."""
 
 
 class TrafficSampler:
@@ -38,14 +35,13 @@ class TrafficSampler:
 
     async def sample(self, state: ClusterState, tasks: Collection[str] = ()) -> Traffic:
         """Return what the nodes have served since the previous call. The first call returns no requests."""
-        query = msgspec.to_builtins(Query(tuple(sorted(tasks))))
+        query = Query(tuple(sorted(tasks)))
         now = asyncio.get_running_loop().time()
         routed = {service.name for service in state.services.rows.values() if service.view.routes}
         readings: dict[str, Totals] = {}
 
         async def read(node: Node) -> str:
-            async with asyncio.timeout(NODE_TIMEOUT), self._open_stream(node, READ, query) as stream:
-                readings[node.id] = msgspec.convert(await stream.recv(), Totals)
+            readings[node.id] = await call_node(self._open_stream, node, READ, query)
             return ""
 
         missing = await ask_each(filter(_has_proxy, state.nodes) if routed else (), read)
@@ -56,7 +52,8 @@ class TrafficSampler:
                 if name in routed and totals != (earlier := before.get(name, Versions())):
                     services[name] = services.get(name, Versions()) + totals.since(earlier)
         seconds = 0.0 if self._previous_at is None else now - self._previous_at
-        self._previous, self._previous_at = readings, now
+        self._previous = readings
+        self._previous_at = now
         self._add_up_tasks(readings, tasks)
         return Traffic(services, missing, seconds)
 
@@ -69,14 +66,15 @@ class TrafficSampler:
 
 
 def _has_proxy(node: Node) -> bool:
-    return node.status.state is not NodeState.DOWN and node_level(node.description) >= ROUTES.level
+    return node.status.state is not NodeState.DOWN and supports(node, READ)
 
 
 class TrafficMeter:
     """Recent traffic for any number of callers, who together cause at most one sample per MIN_PERIOD."""
 
     def __init__(self, open_stream: OpenStream) -> None:
-        self._sampler, self._lock = TrafficSampler(open_stream), asyncio.Lock()
+        self._sampler = TrafficSampler(open_stream)
+        self._lock = asyncio.Lock()
         self._samples = deque[Traffic]()
         self._sampled_at = -MAX_PERIOD
 

@@ -3,26 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import AbstractAsyncContextManager
-
-import msgspec
+from collections.abc import Iterable
 
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs.base import SECOND
 from swarmpy.model.streams.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
-from swarmpy.ports import Body, Stream
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import Exchange, OpenStream, open_call
 from swarmpy.streams.fan_out import ask_nodes
 
-CONNECT_TIMEOUT = 2.0
-"""Seconds for a node to open the stream."""
 REPLY_TIMEOUT = 4.0
 """Seconds for each reply. The agent gives its Engine less, so that it can name the cause."""
-MIN_PERIOD, MAX_PERIOD = 0.5, 30.0
-"""The range of seconds over which a CPU rate is measured. CPU limits throttle in periods of 0.1 s."""
-
-OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
+MIN_PERIOD = 0.5
+"""The fewest seconds over which a CPU rate is measured. CPU limits throttle in periods of 0.1 s."""
+MAX_PERIOD = 30.0
 
 
 class UsageCollector:
@@ -46,36 +40,29 @@ class UsageCollector:
 
     async def _sample_node(self, node: Node, tasks: tuple[str, ...], samples: dict[str, Sample]) -> str:
         """Add the samples of one node's tasks, and return the problem that it reports, if any."""
-        loop = asyncio.get_running_loop()
         before = {task: self._previous[task][1] for task in tasks if task in self._previous}
-        async with (
-            asyncio.timeout(CONNECT_TIMEOUT) as deadline,
-            self._open_stream(node, READ, _request(tasks)) as stream,
-        ):
-            deadline.reschedule(loop.time() + REPLY_TIMEOUT)
+        async with open_call(self._open_stream, node, READ, UsageRequest(tasks=tasks)) as stream:
+            stream.extend(REPLY_TIMEOUT)
             first, problem = await self._receive(stream, tasks)
             samples.update(_samples(before, first))
             if again := tuple(task for task in first if task not in samples):
-                deadline.reschedule(loop.time() + MIN_PERIOD + REPLY_TIMEOUT)
+                stream.extend(MIN_PERIOD + REPLY_TIMEOUT)
                 await asyncio.sleep(MIN_PERIOD * 1.1)  # the node's clock may run slower
-                await stream.send(_request(again))
+                await stream.send(READ.encode_request(UsageRequest(tasks=again)))
                 second, later_problem = await self._receive(stream, again)
                 samples.update(_samples(first, second))
                 problem = problem or later_problem
         return problem and f"node {node.hostname}: {problem}"
 
-    async def _receive(self, stream: Stream, tasks: tuple[str, ...]) -> tuple[dict[str, Counters], str]:
+    async def _receive(
+        self, stream: Exchange[UsageReply], tasks: tuple[str, ...]
+    ) -> tuple[dict[str, Counters], str]:
         """Return a reply's counters and problem. A node is believed only about the tasks it was asked for."""
-        reply = msgspec.convert(await stream.recv(), UsageReply)
+        reply = await stream.reply()
         counters = {task: reply.tasks[task] for task in tasks if task in reply.tasks}
         now = asyncio.get_running_loop().time()
         self._previous.update({task: (now, item) for task, item in counters.items()})
         return counters, reply.problem
-
-
-def _request(tasks: tuple[str, ...]) -> Body:
-    body: Body = msgspec.to_builtins(UsageRequest(tasks=tasks))
-    return body
 
 
 def _samples(before: dict[str, Counters], after: dict[str, Counters]) -> dict[str, Sample]:

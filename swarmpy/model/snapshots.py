@@ -68,19 +68,6 @@ def process_name(node_id: str, token: str) -> str:
     return f"swarmpy-{node_id}-{token}"
 
 
-class Lock(msgspec.Struct, frozen=True, kw_only=True):
-    """The holder of a lock in a repository."""
-
-    hostname: str = ""
-    pid: int = 0
-
-    @property
-    def node_id(self) -> str:
-        """The node whose restic made it, or "" if that is not one of swarmpy's."""
-        found = re.fullmatch(r"swarmpy-([0-9a-z]+)-[0-9a-f]+", self.hostname)
-        return found[1] if found else ""
-
-
 class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """An entry of a repository's listing. `time` is in ns since the epoch."""
 

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import Lock, ResticSnapshot
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports.gateway import Gateway
 
 

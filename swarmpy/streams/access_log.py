@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import aclosing
 from typing import NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.access_log import READ, AccessEntry, AccessLogReply, AccessLogRequest
-from swarmpy.ports import Body, Stream
+from swarmpy.model.streams.access_log import READ, AccessEntry, AccessLogRequest
+from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.fan_out import ask_each
 
 MAX_EXISTING = 10_000
@@ -22,8 +21,6 @@ MAX_WAIT = 5.0
 """Seconds for which a node may delay the others' existing entries."""
 RETRY_INTERVAL = 2.0
 """Seconds between attempts to follow a node, and between checks for new nodes."""
-
-OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 
 
 class Line(NamedTuple):
@@ -39,7 +36,9 @@ class AccessLog:
     def __init__(
         self, open_stream: OpenStream, nodes: Callable[[], Awaitable[list[Node]]], request: AccessLogRequest
     ) -> None:
-        self._open_stream, self._nodes, self._request = open_stream, nodes, request
+        self._open_stream = open_stream
+        self._nodes = nodes
+        self._request = request
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._later = asyncio.Queue[list[Line]](2)
         self._existing: list[Line] | None = []
@@ -69,7 +68,8 @@ class AccessLog:
         ready = await self._start_readers()
         if ready:
             await asyncio.wait(ready, timeout=MAX_WAIT)
-        lines, self._existing = self._existing or [], None
+        lines = self._existing or []
+        self._existing = None
         problems = [line for line in lines if isinstance(line.entry, str)]
         problems += (
             Line(node, f"node {node.hostname} did not answer in time")
@@ -115,10 +115,11 @@ class AccessLog:
     async def _read(self, node: Node) -> AsyncGenerator[list[Line]]:
         """Yield the node's existing entries as one batch, and then its later ones."""
         request = replace(self._request, since=self._since.get(node.id, self._request.since))
-        entries, live = deque[AccessEntry](maxlen=MAX_EXISTING), False
-        async with self._open_stream(node, READ, msgspec.to_builtins(request)) as stream:
+        entries = deque[AccessEntry](maxlen=MAX_EXISTING)
+        live = False
+        async with open_call(self._open_stream, node, READ, request) as stream:
             while request.follow or not live:
-                reply = msgspec.convert(await stream.recv(), AccessLogReply)
+                reply = await stream.reply()
                 entries += filter(request.selects, reply.entries)
                 if live := live or reply.live:
                     resume = self._since.get(node.id, request.since)

@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Collection
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Collection
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model.calls import Empty, NodeCall
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import disks as m
 from swarmpy.plan import features
-from swarmpy.ports import Body, Stream
+from swarmpy.streams.calls import OpenStream, call_node, open_call, supports
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH
 
-USAGE_TIMEOUT = 2.0
-OPEN_TIMEOUT, STEP_TIMEOUT = 10.0, 180.0
-"""Seconds for a node to begin a prune, and for each of its removals."""
+STEP_TIMEOUT = 180.0
+"""Seconds for each removal of a prune."""
 KEYS_PER_MESSAGE = 500
 MAX_REMOVALS = 20_000
-
-OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 
 
 @dataclass(slots=True)
@@ -35,39 +32,36 @@ class PruneReport:
     summary: m.PruneSummary | None = None
 
 
-def _require_support(node: Node) -> None:
-    if features.node_level(node.description) < features.DISKS.level:
-        version = features.VERSIONS[features.DISKS.level]
+def _require_support(node: Node, call: NodeCall[Any, Any]) -> None:
+    if not supports(node, call):
+        version = features.VERSIONS[call.level]
         raise FailedPrecondition(f"node {node.hostname} runs a swarmpy older than {version}: upgrade it")
 
 
 async def read_usage(open_stream: OpenStream, node: Node) -> m.NodeUsage:
     """Return what the node's host uses. Raises what `fan_out.ask_each` handles."""
-    _require_support(node)
+    _require_support(node, m.USAGE)
     if node.status.state is not NodeState.READY:  # `node ls` must not wait for it
         raise Unavailable(f"node {node.hostname} is {node.status.state.api_name}")
-    async with asyncio.timeout(USAGE_TIMEOUT), open_stream(node, m.USAGE, {}) as stream:
-        return msgspec.convert(await stream.recv(), m.NodeUsage)
+    return await call_node(open_stream, node, m.USAGE, Empty())
 
 
 async def prune(
     open_stream: OpenStream, node: Node, params: m.PruneParams, needed: Collection[str], report: PruneReport
 ) -> None:
     """Have the node remove its images except the `needed` ones. Raises what `fan_out.ask_each` handles."""
-    _require_support(node)
-    keys, loop = tuple(sorted(needed)), asyncio.get_running_loop()
-    async with (
-        asyncio.timeout(OPEN_TIMEOUT) as deadline,
-        open_stream(node, m.PRUNE, msgspec.to_builtins(params)) as stream,
-    ):
+    _require_support(node, m.PRUNE)
+    keys = tuple(sorted(needed))
+    async with open_call(open_stream, node, m.PRUNE, params) as stream:
         for start in range(0, len(keys), KEYS_PER_MESSAGE):
             await stream.send(msgspec.to_builtins(m.Needed(keys=keys[start : start + KEYS_PER_MESSAGE])))
         await stream.send(msgspec.to_builtins(m.Needed(last=True)))
         for _ in range(MAX_REMOVALS):
-            deadline.reschedule(loop.time() + STEP_TIMEOUT)
-            event = msgspec.convert(await stream.recv(), m.PruneEvent)
+            stream.extend(STEP_TIMEOUT)
+            event = await stream.reply()
             if (item := event.removal) is not None:
-                name, error = item.name[:MAX_ERROR_LENGTH], item.error[:MAX_ERROR_LENGTH]
+                name = item.name[:MAX_ERROR_LENGTH]
+                error = item.error[:MAX_ERROR_LENGTH]
                 report.removals.append(replace(item, name=name, error=error))
             if event.summary is not None:
                 report.summary = event.summary

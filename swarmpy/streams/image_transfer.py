@@ -11,10 +11,12 @@ import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.errors import ClusterError, PermissionDenied, Unavailable
 from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import Body, Stream
@@ -24,25 +26,6 @@ IDLE_TIMEOUT = 120.0
 """Seconds that a receiver waits for the next message."""
 KEEP_ALIVE_INTERVAL = IDLE_TIMEOUT / 4
 
-RECEIVE = "image.receive"
-"""Answers a node's `image.request` call. The node receives blobs for its Engine. For a copy from another
-node, the stream begins with what that node sends on `EXPORT`.
-"""
-PREPARE = "image.prepare"
-"""The node gets an image as it would for a task, and sends `{"end": True}`. Until then it sends `{}`."""
-STORE = "image.store"
-"""Another manager receives an image's blobs for its store, and holds them until the stream ends."""
-SERVE = "image.serve"
-"""The node sends blobs from its store."""
-EXPORT = "image.export"
-"""The node exports a pushed image from its Engine and sends `{"image": IMAGE}`, then blobs. Until then it
-sends `{}` while the export makes progress. Without the image, it sends `{"failed": TEXT}`. With the
-parameter `task`, it exports the image of that task's container.
-"""
-LIST = "image.list"
-"""The node reports the pushed images in its Engine and the blobs in its store."""
-REMOVE = "image.remove"
-"""The node removes pushed images from its Engine."""
 _REQUESTS = ("blob", "verify")
 
 
@@ -52,6 +35,76 @@ class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):
     image: str
     auth: str = ""
     copy_key: str = ""
+
+
+class ReceiveParams(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The ID or copy key that the node asked for. `image` has those fields of an `Image` that all know."""
+
+    id: str
+    image: dict[str, Any] | None = None
+
+
+class StoreParams(msgspec.Struct, frozen=True, kw_only=True):
+    """The image whose blobs follow."""
+
+    image: Image
+
+
+class ExportParams(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Selects the pushed image `id`, or the image of the container of `task`."""
+
+    id: str = ""
+    task: str = ""
+    keep: bool
+    """Whether the node is a manager, whose replica removes the blobs."""
+
+
+class Offer(msgspec.Struct, frozen=True, kw_only=True):
+    """The description of an exported image."""
+
+    image: Image
+
+
+class ListReply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Some of the store's digests or of the Engine's image IDs, or the `end` with its `problem`."""
+
+    blobs: tuple[str, ...] = ()
+    loaded: tuple[str, ...] = ()
+    end: bool = False
+    problem: str | None = None
+
+
+class RemoveParams(msgspec.Struct, frozen=True, kw_only=True):
+    """`clear_store` is for a node that was demoted."""
+
+    clear_store: bool = False
+
+
+class RemoveReply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Answers one `{"image": ID}`. An empty ID is answered with `end`."""
+
+    failed: str = ""
+    end: bool = False
+
+
+RECEIVE = NodeCall("image.receive", ReceiveParams, Done, level=1, timeout=None)
+"""Answers a node's `image.request` call. The node receives blobs for its Engine. For a copy from another
+node, the stream begins with what that node sends on `EXPORT`.
+"""
+PREPARE = NodeCall("image.prepare", PrepareParams, Done, level=3, timeout=None)
+"""The node gets an image as it would for a task. Until it replies, it sends `{}`."""
+STORE = NodeCall("image.store", StoreParams, Done, level=1, timeout=None)
+"""Another manager receives an image's blobs for its store, and holds them until the stream ends."""
+SERVE = NodeCall("image.serve", Empty, Empty, level=1, timeout=None)
+"""The node sends blobs from its store."""
+EXPORT = NodeCall("image.export", ExportParams, Offer, level=2, timeout=None)
+"""The node exports an image from its Engine, and sends the reply and then blobs. Until then it sends `{}`
+while the export makes progress. Without the image, it sends `{"failed": TEXT}`.
+"""
+LIST = NodeCall("image.list", Empty, ListReply, level=1, timeout=30.0)
+"""The node reports the pushed images in its Engine and the blobs in its store."""
+REMOVE = NodeCall("image.remove", RemoveParams, RemoveReply, level=1, timeout=120.0)
+"""The node removes pushed images from its Engine. The timeout is for each image."""
 
 
 class CorruptBlobError(Unavailable):
@@ -139,7 +192,7 @@ async def receive_offer(stream: Stream) -> Image:
 
 def _offered(message: Body) -> Image:
     try:
-        return msgspec.convert(message.get("image"), Image)
+        return EXPORT.decode_reply(message).image
     except msgspec.ValidationError:
         raise Unavailable(str(message.get("failed", "malformed message"))[:500]) from None
 
@@ -148,7 +201,7 @@ async def relay_offer(sender: Stream, receiver: Stream) -> None:
     """Pass on what an `EXPORT` stream sends up to its description of the image, unless the export fails."""
     while not (message := await next_message(sender)):
         await receiver.send({})
-    await receiver.send({"image": msgspec.to_builtins(_offered(message))})
+    await receiver.send(EXPORT.encode_reply(Offer(image=_offered(message))))
 
 
 async def relay_blobs(sender: Stream, receiver: Stream) -> None:
@@ -179,7 +232,8 @@ async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
 
 async def verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
     """Yield `chunks`, and raise CorruptBlobError at their end if they are not the blob."""
-    checksum, size = hashlib.sha256(), 0
+    checksum = hashlib.sha256()
+    size = 0
     async with aclosing(chunks):
         async for data in chunks:
             if (size := size + len(data)) > blob.size:

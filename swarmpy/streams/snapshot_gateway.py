@@ -6,6 +6,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from swarmpy.model.calls import Empty
 from swarmpy.model.commands import AnyCommand, IsolateSnapshots, Result
 from swarmpy.model.errors import FailedPrecondition, Unimplemented
 from swarmpy.model.objects import Node
@@ -15,7 +16,7 @@ from swarmpy.plan.snapshots.schedule import settings_of
 from swarmpy.ports.gateway import Access, Gateway, Grant
 from swarmpy.ports.restic import ResticError
 from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.volume_copy import OpenStream
+from swarmpy.streams.calls import OpenStream, open_call
 
 logger = logging.getLogger(__name__)
 
@@ -25,7 +26,7 @@ async def granted(
     open_stream: OpenStream, gateway: Gateway, node: Node, grants: Sequence[Grant]
 ) -> AsyncIterator[list[Access]]:
     """Put the grants into effect for the duration of the block. Raises ClusterError."""
-    async with open_stream(node, RELAY, {}) as stream, AsyncExitStack() as stack:
+    async with open_call(open_stream, node, RELAY, Empty()) as stream, AsyncExitStack() as stack:
         try:
             access = await stack.enter_async_context(gateway.serve(stream, grants))
         except Unimplemented:

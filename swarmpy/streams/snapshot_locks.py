@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Iterable
 
-import msgspec
-
 from swarmpy.model.objects import Node, Repository
-from swarmpy.model.snapshots import Lock
 from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
-from swarmpy.streams.volume_copy import OpenStream
 
 logger = logging.getLogger(__name__)
-
-ANSWER_TIMEOUT = 10.0
 
 
 async def clear_locks(
@@ -30,9 +25,7 @@ async def clear_locks(
 
     async def ask(node: Node) -> str:
         own = [lock for lock in locks if lock.node_id == node.id]
-        params = {"locks": msgspec.to_builtins(own)}
-        async with asyncio.timeout(ANSWER_TIMEOUT), open_stream(node, ss.LOCKS, params) as stream:
-            ended = msgspec.convert((await stream.recv()).get("end"), list[Lock])
+        ended = (await call_node(open_stream, node, ss.LOCKS, ss.LocksParams(own))).end
         abandoned.extend(lock for lock in own if lock in ended)
         return ""
 

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition
@@ -16,12 +15,12 @@ from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.snapshots.manifest import NOT_SHARED, by_short_id
 from swarmpy.ports.gateway import Gateway
 from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.snapshot_gateway import granted, with_cause
 from swarmpy.streams.snapshot_repository import tolerant_listing
-from swarmpy.streams.volume_copy import OpenStream
 
-PROBE_TIMEOUT, CLEAN_TIMEOUT, FORGET_TIMEOUT = 120.0, 120.0, 10.0
+FORGET_TIMEOUT = 10.0
 
 
 async def probe_repository(
@@ -65,11 +64,7 @@ async def probe_gateway(
 
 
 async def _probe(open_stream: OpenStream, node: Node, params: ss.ProbeParams) -> str:
-    async with (
-        asyncio.timeout(PROBE_TIMEOUT),
-        open_stream(node, ss.PROBE, msgspec.to_builtins(params)) as stream,
-    ):
-        return msgspec.convert((await stream.recv()).get("end"), str)[:SHORT_ID_LENGTH]
+    return (await call_node(open_stream, node, ss.PROBE, params)).end[:SHORT_ID_LENGTH]
 
 
 async def _forget(restic: Restic, repository: Repository, probes: Sequence[str]) -> None:
@@ -79,7 +74,5 @@ async def _forget(restic: Restic, repository: Repository, probes: Sequence[str])
 
 async def remove_copies(open_stream: OpenStream, node: Node, keep: Iterable[str] = ()) -> str:
     """Remove the node's local copies of all volumes but `keep`. It suits `ask_each`."""
-    params = msgspec.to_builtins(ss.CleanParams(keep=tuple(keep)))
-    async with asyncio.timeout(CLEAN_TIMEOUT), open_stream(node, ss.CLEAN, params) as stream:
-        await stream.recv()
+    await call_node(open_stream, node, ss.CLEAN, ss.CleanParams(keep=tuple(keep)))
     return ""

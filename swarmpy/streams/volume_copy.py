@@ -8,26 +8,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Protocol
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any, Protocol
 
 import msgspec
 
+from swarmpy.model.calls import NodeCall, Q
 from swarmpy.model.errors import ClusterError, Unavailable, Unimplemented
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
-from swarmpy.ports import MAX_CHUNK_BYTES, Body, Stream
+from swarmpy.ports import MAX_CHUNK_BYTES, Stream
+from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.tunnel import running
 
-LIST_TIMEOUT = 30.0
-"""Seconds for one node's listing, which includes connecting and measuring."""
 MAX_LIST_BYTES = 16 << 20
 """Maximum encoded size of one node's listing, which is enough for some 50,000 volumes."""
-MAX_PRECOPIES, SHORT_PASS_SECONDS = 3, 5.0
+MAX_PRECOPIES = 3
+SHORT_PASS_SECONDS = 5.0
 """A precopy is repeated to catch up with what changed during the last one, unless that was short."""
 
-OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
-"""`ControlPlane.open_stream`."""
 Progress = Callable[[int], None]
 """Receives the bytes processed so far in the current pass."""
 
@@ -52,11 +51,14 @@ async def find_volumes(
     open_stream: OpenStream, node: Node, name: str = "", *, sizes: bool = False, survey: tuple[str, ...] = ()
 ) -> list[vs.LocalVolume]:
     """Return the node's volume `name`, or all of its volumes. See `ListParams` for `survey`."""
-    params, volumes, size = msgspec.to_builtins(vs.ListParams(name=name, sizes=sizes, survey=survey)), [], 0
+    params = vs.ListParams(name=name, sizes=sizes, survey=survey)
+    volumes = []
+    size = 0
     try:
-        async with asyncio.timeout(LIST_TIMEOUT), open_stream(node, vs.LIST, params) as stream:
-            while "end" not in (message := await stream.recv()):
-                volume = msgspec.convert(message.get("volume"), vs.LocalVolume)
+        async with open_call(open_stream, node, vs.LIST, params) as stream:
+            while not (reply := await stream.reply()).end:
+                if (volume := reply.volume) is None:
+                    raise msgspec.ValidationError("a message has no volume")
                 if name not in ("", volume.name):  # a move would write to that name on another node
                     raise msgspec.ValidationError(f"it names another volume than {name}")
                 if (size := size + len(msgspec.msgpack.encode(volume))) > MAX_LIST_BYTES:
@@ -111,9 +113,9 @@ async def open_copy(
 
 @asynccontextmanager
 async def _open_ready(
-    open_stream: OpenStream, node: Node, kind: str, params: msgspec.Struct
+    open_stream: OpenStream, node: Node, call: NodeCall[Q, Any], params: Q
 ) -> AsyncIterator[Stream]:
-    async with open_stream(node, kind, msgspec.to_builtins(params)) as stream:
+    async with open_call(open_stream, node, call, params) as stream:
         await expect(stream, "ready")
         yield stream
 
@@ -122,7 +124,8 @@ class Import:
     """An `IMPORT` stream whose node is ready for the archive."""
 
     def __init__(self, stream: Stream) -> None:
-        self._stream, self._checksum = stream, vs.Checksum()
+        self._stream = stream
+        self._checksum = vs.Checksum()
 
     async def write(self, data: bytes) -> None:
         """Send the next part of the archive."""
@@ -157,13 +160,15 @@ async def read_archive(
 ) -> None:
     """Pass a volume's tar archive to `write`, and verify the checksum that its node computed."""
     checksum = vs.Checksum()
-    async with open_stream(node, vs.EXPORT, msgspec.to_builtins(params)) as stream:
+    async with open_call(open_stream, node, vs.EXPORT, params) as stream:
         while isinstance(data := (message := await stream.recv()).get("data"), bytes):
             checksum.update(data)
             await write(data)
             progress(checksum.size)
-    if message.get("end") != msgspec.to_builtins(checksum):
-        raise Unavailable(f"the archive from node {node.hostname} was corrupted in transit: try again")
+    with suppress(msgspec.ValidationError):
+        if vs.EXPORT.decode_reply(message).end == checksum:
+            return
+    raise Unavailable(f"the archive from node {node.hostname} was corrupted in transit: try again")
 
 
 async def expect(stream: Stream, key: str) -> None:
@@ -180,7 +185,9 @@ class _IncrementalCopy:
     fallback = ""
 
     def __init__(self, sender: Stream, receiver: Stream, progress: Progress) -> None:
-        self._sender, self._receiver, self._progress = sender, receiver, progress
+        self._sender = sender
+        self._receiver = receiver
+        self._progress = progress
 
     async def precopy(self) -> None:
         clock = asyncio.get_running_loop().time
@@ -238,8 +245,12 @@ class _FullCopy:
         *,
         fallback: str,
     ) -> None:
-        self._open_stream, self._source, self._name = open_stream, source, name
-        self._staged, self._progress, self.fallback = staged, progress, fallback
+        self._open_stream = open_stream
+        self._source = source
+        self._name = name
+        self._staged = staged
+        self._progress = progress
+        self.fallback = fallback
 
     async def precopy(self) -> None:
         pass

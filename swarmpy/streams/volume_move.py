@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReleaseVolume
@@ -35,7 +34,8 @@ from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import image_transfer as transfer
-from swarmpy.streams.volume_copy import OpenStream, VolumeCopy, expect, find_volumes, open_copy
+from swarmpy.streams.calls import OpenStream, open_call, supports
+from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Control, Lease
 
 logger = logging.getLogger(__name__)
@@ -58,7 +58,9 @@ class Move:
         move: VolumeMove,
         report: Callable[[VolumeMove], Awaitable[object]],
     ) -> None:
-        self._control, self._open_stream, self._report = control, open_stream, report
+        self._control = control
+        self._open_stream = open_stream
+        self._report = report
         self.status = move
         self._copied: dict[str, int] = {}
 
@@ -68,7 +70,8 @@ class Move:
         check_move(state, name, source_id, self.status.target)
         if source_id not in state.nodes:
             raise NotFound(f"node {source_id} not found")
-        source, target = state.nodes[source_id], state.nodes[self.status.target]
+        source = state.nodes[source_id]
+        target = state.nodes[self.status.target]
         names = volumes_moving_with(state, name, source_id)
         reason = f"a move from node {source.hostname} to {target.hostname}"
         lease = Lease(self._control, holder, names, [source, target], reason)
@@ -92,15 +95,19 @@ class Move:
             for copy in copies:
                 await copy.commit()
             await self._mark(names, source, target)
-            await self._control.submit(ReleaseVolume(
-                names=names, node_id=source.id, holder=holder, moved_to=target.id, move=self.status.id
-            ))  # fmt: skip
+            await self._control.submit(
+                ReleaseVolume(
+                    names=names, node_id=source.id, holder=holder, moved_to=target.id, move=self.status.id
+                )
+            )
 
     async def _open_copies(
         self, stack: AsyncExitStack, state: ClusterState, names: tuple[str, ...], source: Node, target: Node
     ) -> list[VolumeCopy]:
         """Have the target make its checks, before any task is stopped."""
-        copies, occupied, total = [], [], 0
+        copies = []
+        occupied = []
+        total = 0
         for name in names:
             if not (found := await find_volumes(self._open_stream, source, name, sizes=True)):
                 raise NotFound(f"volume {name} not found on node {source.hostname}")
@@ -123,15 +130,14 @@ class Move:
     async def _prepare_images(self, names: tuple[str, ...], source: Node, target: Node) -> None:
         """Have the target get the images of the tasks that the move will stop. An older one cannot."""
         state = await self._control.read_state()
-        is_able = features.node_level(target.description) >= features.IMAGE_COPIES.level
-        if not is_able or not features.is_available(state, features.IMAGE_COPIES):
+        if not supports(target, transfer.PREPARE) or not features.is_available(state, features.IMAGE_COPIES):
             return
         tasks = (task for name in names for task in successors(state, name, source.id))
         for key, task in {image_copy_key(one.service_id, one.template): one for one in tasks}.items():
             try:
                 image = engine_image(task.view.container, target.description.architecture)
                 params = transfer.PrepareParams(image=image, auth=task.auth, copy_key=key)
-                async with self._open_stream(target, transfer.PREPARE, msgspec.to_builtins(params)) as stream:
+                async with open_call(self._open_stream, target, transfer.PREPARE, params) as stream:
                     while not await transfer.next_message(stream):
                         pass
             except (FailedPrecondition, ValueError) as error:
@@ -169,7 +175,8 @@ class Move:
         """Note the move on both nodes, in case the cluster is restored from an earlier backup. If the move
         fails after all, the next task on the source marks its volumes again.
         """
-        state, writes = await self._control.read_state(), []
+        state = await self._control.read_state()
+        writes = []
         for volume in filter(None, (state.volume_on(name, source.id) for name in names)):
             arrived = vs.Mark(at=state.at, node=target.id, users=volume.users)
             left = replace(arrived, node=source.id, moved_to=target.id, moved_to_name=target.hostname)
@@ -180,10 +187,10 @@ class Move:
         await asyncio.gather(*writes)
 
     async def _write_mark(self, node: Node, name: str, mark: vs.Mark) -> None:
-        params = msgspec.to_builtins(vs.MarkParams(name=name, mark=mark))
+        params = vs.MarkParams(name=name, mark=mark)
         try:
             with suppress(Unimplemented):  # a node on 0.2.0
-                async with self._open_stream(node, vs.MARK, params) as stream:
+                async with open_call(self._open_stream, node, vs.MARK, params) as stream:
                     await expect(stream, "end")
         except ClusterError as error:  # a full disk must not keep a volume from leaving it
             logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)

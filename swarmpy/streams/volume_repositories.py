@@ -12,11 +12,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Node, Repository
-from swarmpy.model.snapshots import TAG, VOLUME, Lock, ResticSnapshot, host_of, within
+from swarmpy.model.snapshots import TAG, VOLUME, ResticSnapshot, host_of, within
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports.gateway import Contents
 from swarmpy.ports.restic import Restic, ResticError
+from swarmpy.streams.calls import OpenStream
 from swarmpy.streams.snapshot_locks import clear_locks
-from swarmpy.streams.volume_copy import OpenStream
 
 MAX_ERRORS = 3
 
@@ -27,7 +28,9 @@ class VolumeRepositories:
     def __init__(
         self, restic: Restic, storage: Repository, cluster_id: str, contents: Mapping[str, Contents]
     ) -> None:
-        self._restic, self._storage, self._cluster_id = restic, storage, cluster_id
+        self._restic = restic
+        self._storage = storage
+        self._cluster_id = cluster_id
         self._contents = contents
 
     @classmethod
@@ -40,7 +43,8 @@ class VolumeRepositories:
         found = []
         for directory, contents in self._contents.items():
             *_, name, node_id = directory.split("/")
-            tags, host = (TAG, VOLUME, f"volume={name}", f"node={node_id}"), host_of(self._cluster_id)
+            tags = (TAG, VOLUME, f"volume={name}", f"node={node_id}")
+            host = host_of(self._cluster_id)
             found += [
                 ResticSnapshot(id=key, time=time, host=host, tags=tags, directory=directory)
                 for key, time in contents.snapshots.items()

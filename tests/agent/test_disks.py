@@ -55,7 +55,7 @@ class Host:
     async def open_stream(self, _node, kind: str, params) -> AsyncIterator[End]:
         queues = (asyncio.Queue(), asyncio.Queue())
         async with asyncio.TaskGroup() as group:
-            group.create_task(DiskStreams(self.monitor, "c").handlers()[kind](End(*queues), params))
+            group.create_task(dict(DiskStreams(self.monitor, "c").handlers())[kind](End(*queues), params))
             yield End(*reversed(queues))
 
     async def measure(self) -> NodeUsage:

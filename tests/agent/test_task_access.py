@@ -15,7 +15,11 @@ from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_L
 from swarmpy.ports import ObservedContainer, Peer
 
 OWN = {CLUSTER_LABEL: "cluster", NODE_LABEL: "node", TASK_LABEL: "task"}
-PARAMS = {ts.REQUEST: {"operation": "archive.get"}, ts.EXEC: {"options": {}}, ts.CONNECT: {"port": 80}}
+PARAMS = {
+    ts.REQUEST.kind: {"operation": "archive.get"},
+    ts.EXEC.kind: {"options": {}},
+    ts.CONNECT.kind: {"port": 80},
+}
 pytestmark = pytest.mark.parametrize("kind", PARAMS)
 
 
@@ -45,7 +49,7 @@ async def serve(kind: str, *, role: str = "manager", labels: dict[str, str] = OW
     host: Any = Host(labels)
     channel: Any = SimpleNamespace(peer=Peer("peer", role, "cluster", "1"))
     params = {"target": {"task": "task", "container": "aa", "exec_id": "e1", **target}, **PARAMS[kind]}
-    await TaskStreams(host, host, host, "cluster", "node").handlers()[kind](channel, params)
+    await dict(TaskStreams(host, host, host, "cluster", "node").handlers())[kind](channel, params)
 
 
 async def test_a_manager_reaches_the_nodes_own_task(kind: str) -> None:

@@ -72,7 +72,9 @@ class Rig:
     async def open_stream(self, _node: Node, _kind: str, params: Body) -> AsyncIterator[End]:
         self.offered = params
         queues = (asyncio.Queue[Body](), asyncio.Queue[Body]())
-        agent = asyncio.create_task(self.fetcher.accept(End(*queues), params))
+        agent = asyncio.create_task(
+            self.fetcher.accept(End(*queues), image_transfer.RECEIVE.decode_request(params))
+        )
         yield End(*reversed(queues))
         await agent
 

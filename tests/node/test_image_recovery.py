@@ -49,10 +49,10 @@ class Rig:
 
     @asynccontextmanager
     async def open_stream(self, node: Node, kind: str, params: Body) -> AsyncIterator[End]:
-        if node.id != "node-w1" or kind != image_transfer.EXPORT:
+        if node.id != "node-w1" or kind != image_transfer.EXPORT.kind:
             raise Unavailable("it has no copy")
         queues = (asyncio.Queue[Body](), asyncio.Queue[Body]())
-        handler = ImageStreams(ImagePorts(self.worker, self)).handlers()[kind]
+        handler = dict(ImageStreams(ImagePorts(self.worker, self)).handlers())[kind]
         agent = asyncio.create_task(handler(End(*queues), params))
         try:
             yield End(*reversed(queues))

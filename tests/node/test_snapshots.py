@@ -25,7 +25,8 @@ from swarmpy.model.commands import (
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import Lock, Manifest, ResticSnapshot, process_name
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, process_name
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.plan.problems.snapshots import snapshot_problems
 from swarmpy.plan.snapshots import isolation, schedule, status, verification
 from swarmpy.ports.live_volumes import Writer

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from swarmpy.agent.usage import UsageStreams
-from swarmpy.manager.usage import CONNECT_TIMEOUT, REPLY_TIMEOUT
-from swarmpy.model.streams.usage import Counters, Usage, UsageReply
+from swarmpy.manager.usage import REPLY_TIMEOUT
+from swarmpy.model.streams.usage import READ, Counters, Usage, UsageReply
 from swarmpy.sim.fakes.engine import SimEngine
 from tests.node.test_broken_log import ClusterHarness
 
@@ -70,7 +70,7 @@ def test_failed_node_is_named_and_does_not_hold_up_the_others(fault: str, said: 
         getattr(machine if fault == "kill" else machine.dockerd, fault)()
         started = cluster.stage.loop.time()
         cores, [error] = await cluster.sample()
-        assert cluster.stage.loop.time() - started < max(CONNECT_TIMEOUT, REPLY_TIMEOUT)
+        assert cluster.stage.loop.time() - started < max(READ.timeout, REPLY_TIMEOUT)
         assert sorted(cores) == ["m1", "w1"]
         assert "w2" in error
         assert said in error

@@ -94,11 +94,11 @@ def test_old_copy_is_the_starting_point_and_changes_only_in_the_commit() -> None
     nodes.play(scenario)
 
 
-@pytest.mark.parametrize("lack", ["source", "target", vs.SEND, vs.RECEIVE])
+@pytest.mark.parametrize("lack", ["source", "target", vs.SEND.kind, vs.RECEIVE.kind])
 def test_full_copy_if_a_node_lacks_rsync_or_the_stream(lack: str, monkeypatch: pytest.MonkeyPatch) -> None:
     handlers = VolumeStreams.handlers
     monkeypatch.setattr(
-        VolumeStreams, "handlers", lambda self: {k: v for k, v in handlers(self).items() if k != lack}
+        VolumeStreams, "handlers", lambda self: [one for one in handlers(self) if one.kind != lack]
     )
     nodes = Nodes()
 

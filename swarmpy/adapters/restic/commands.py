@@ -21,8 +21,9 @@ from swarmpy.adapters.restic import exact, extras
 from swarmpy.adapters.restic.gateway import RcloneGateway
 from swarmpy.adapters.restic.process import LockedError, Process, is_running, memory_file, read_line, run
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, Lock, ResticSnapshot, process_name
+from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports import MAX_CHUNK_BYTES
 from swarmpy.ports.gateway import Gateway
 from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved

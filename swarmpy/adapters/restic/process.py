@@ -22,7 +22,7 @@ from swarmpy.adapters.restic import hostname
 from swarmpy.adapters.volumes import confine
 from swarmpy.model.objects import Repository
 from swarmpy.model.restic import REQUIREMENT, sftp_server
-from swarmpy.model.snapshots import Lock
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.ports import MAX_CHUNK_BYTES
 from swarmpy.ports.restic import ResticError
 

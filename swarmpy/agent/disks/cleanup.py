@@ -12,7 +12,8 @@ from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams import disks as m
 from swarmpy.plan.disks import ledger, pressure
-from swarmpy.ports import Body, Channel, EngineError, StreamHandler
+from swarmpy.ports import Channel, EngineError
+from swarmpy.streams.calls import Handler, answer, handle
 
 logger = logging.getLogger(__name__)
 
@@ -21,30 +22,30 @@ class DiskStreams:
     """Serves the disk streams of one node."""
 
     def __init__(self, monitor: DiskMonitor, cluster_id: str) -> None:
-        self._monitor, self._storage = monitor, monitor.storage
+        self._monitor = monitor
+        self._storage = monitor.storage
         self._cluster_id = cluster_id
         self._lock = asyncio.Lock()
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
-        return {m.USAGE: self._serve_usage, m.PRUNE: self._serve_prune}
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [answer(m.USAGE, lambda _: self._monitor.poll()), handle(m.PRUNE, self._serve_prune)]
 
-    async def _serve_usage(self, channel: Channel, _params: Body) -> None:
-        await channel.send(msgspec.to_builtins(await self._monitor.poll()))
-
-    async def _serve_prune(self, channel: Channel, body: Body) -> None:
-        params, needed, part = msgspec.convert(body, m.PruneParams), set[str](), m.Needed()
+    async def _serve_prune(self, channel: Channel, params: m.PruneParams) -> None:
+        needed = set[str]()
+        part = m.Needed()
         while not part.last:
             part = msgspec.convert(await channel.recv(), m.Needed)
             needed.update(part.keys)
         async with self._lock:
             before = await self._monitor.poll()
             if self._monitor.is_starved and not params.dry_run:
-                self._monitor.is_starved, params = False, m.PruneParams()
+                self._monitor.is_starved = False
+                params = m.PruneParams()
             try:
                 for removals in (self._images(params, needed), self._cache(params)):
                     async for removal in removals:
-                        await channel.send(msgspec.to_builtins(m.PruneEvent(removal=removal)))
+                        await channel.send(m.PRUNE.encode_reply(m.PruneEvent(removal=removal)))
             except EngineError as error:
                 raise Unavailable(str(error)) from None
             after = await self._monitor.poll()
@@ -53,13 +54,14 @@ class DiskStreams:
             [item.id for item in self._monitor.state.task_containers]
         )
         summary = m.PruneSummary(usage=after, freed_bytes=max([0, *freed]), log_bytes=log_bytes)
-        await channel.send(msgspec.to_builtins(m.PruneEvent(summary=summary)))
+        await channel.send(m.PRUNE.encode_reply(m.PruneEvent(summary=summary)))
 
     async def _has_room(self, params: m.PruneParams) -> bool:
         return pressure.engine_percent((await self._monitor.host.measure()).disks) < params.below
 
     async def _images(self, params: m.PruneParams, needed: set[str]) -> AsyncIterator[m.Removal]:
-        monitor, known = self._monitor, self._monitor.ledger
+        monitor = self._monitor
+        known = self._monitor.ledger
         present = await self._storage.images(self._cluster_id)
         monitor.ledger = known = ledger.without_missing(monitor.ledger, known, present)
         for image in ledger.removable_images(known, present, needed):
@@ -89,7 +91,8 @@ class DiskStreams:
             return
         remaining = ledger.removable_cache(self._monitor.ledger, await self._storage.build_cache())
         while remaining:
-            records, remaining = remaining, []
+            records = remaining
+            remaining = []
             for record in records:
                 if await self._has_room(params):
                     return

@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from swarmpy.agent import journal
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.supervision import supervise
-from swarmpy.model.network.tunnels import REPORT_STREAM, TunnelConfig, TunnelPeer, TunnelReport
-from swarmpy.ports import Body, Channel, Clock, Disk, Entropy, StreamHandler
+from swarmpy.model.calls import Empty
+from swarmpy.model.network.tunnels import REPORT, TunnelConfig, TunnelPeer, TunnelReport
+from swarmpy.ports import Channel, Clock, Disk, Entropy
+from swarmpy.streams.calls import Handler, handle
 
 if TYPE_CHECKING:
     from swarmpy.agent.network.tunnels import TunnelReconciler
@@ -31,8 +31,12 @@ class TunnelSupervisor:
         entropy: Entropy,
         on_report: Callable[[TunnelReport | None], None],
     ) -> None:
-        self._network, self._monitor, self._on_report = network, monitor, on_report
-        self._disk, self._clock, self._entropy = disk, clock, entropy
+        self._network = network
+        self._monitor = monitor
+        self._on_report = on_report
+        self._disk = disk
+        self._clock = clock
+        self._entropy = entropy
         self._reconciler: TunnelReconciler | None = None
         self._task: asyncio.Task[None] | None = None
         self._persists_keys = True
@@ -89,15 +93,15 @@ class TunnelSupervisor:
         if self._reconciler is not None:
             self._reconciler.persists_keys = persist
 
-    def handlers(self) -> dict[str, StreamHandler]:
-        """Return the handlers by stream kind."""
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
 
-        async def serve(channel: Channel, _params: Body) -> None:
+        async def serve(channel: Channel, _request: Empty) -> None:
             await channel.recv()
             report = self._reconciler.detailed_report() if self._reconciler else TunnelReport()
-            await channel.send(msgspec.to_builtins(report))
+            await channel.send(REPORT.encode_reply(report))
 
-        return {REPORT_STREAM: serve}
+        return [handle(REPORT, serve)]
 
     async def stop(self) -> None:
         """Stop reconciling, and leave the tunnel in place."""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING
 
+from swarmpy.model.calls import Empty
 from swarmpy.model.errors import Unimplemented
-from swarmpy.model.streams.snapshots import KINDS, RELAY
-from swarmpy.ports import Body, Channel, StreamHandler, Volumes
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.ports import Channel, Volumes
 from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.restic import Restic
+from swarmpy.streams.calls import Handler, handle
 
 if TYPE_CHECKING:
     from swarmpy.agent.snapshots.streams import SnapshotStreams
@@ -18,8 +20,8 @@ if TYPE_CHECKING:
 
 def snapshot_handlers(
     volumes: Volumes, live_volumes: Callable[[], LiveVolumes | None], restic: Callable[[], Restic | None]
-) -> dict[str, StreamHandler]:
-    """Return the handlers by stream kind."""
+) -> list[Handler]:
+    """Return the handlers of the snapshot calls."""
 
     @cache
     def streams() -> SnapshotStreams:
@@ -29,12 +31,15 @@ def snapshot_handlers(
             raise Unimplemented("this node cannot take snapshots")
         return SnapshotStreams(volumes, live, program)
 
-    async def serve(kind: str, channel: Channel, body: Body) -> None:
-        await streams().serve(kind, channel, body)
-
-    async def relay(channel: Channel, _body: Body) -> None:
+    async def relay(channel: Channel, _request: Empty) -> None:
         if (program := restic()) is None:
             raise Unimplemented("this node cannot run restic")
         await program.gateway.relay(channel)
 
-    return {RELAY: relay, **{kind: partial(serve, kind) for kind in KINDS}}
+    return [
+        handle(ss.RELAY, relay),
+        handle(ss.PROBE, lambda channel, params: streams().probe(channel, params)),
+        handle(ss.SAVE, lambda channel, params: streams().save(channel, params)),
+        handle(ss.CLEAN, lambda channel, params: streams().clean(channel, params)),
+        handle(ss.LOCKS, lambda channel, params: streams().locks(channel, params)),
+    ]

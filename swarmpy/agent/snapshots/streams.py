@@ -11,17 +11,19 @@ import asyncio
 import dataclasses
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import count
 from pathlib import PurePath
+from typing import Any, NoReturn
 
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model.calls import DONE, Done, NodeCall, R
 from swarmpy.model.errors import FailedPrecondition, Unavailable
-from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, Lock, tags_of
+from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
@@ -32,64 +34,59 @@ from swarmpy.streams.snapshot_repository import write_file
 
 logger = logging.getLogger(__name__)
 
-QUIET_TIME, QUIET_TIME_WITH_COPY = 60.0, 24 * 3600.0
-"""Seconds without a change after which a mounted volume is read directly. Changing between the volume and its
-copy makes restic read every file, so a copy is not given up soon.
-"""
-MAX_PASSES, SHORT_PASS = 3, 3.0
+QUIET_TIME = 60.0
+"""Seconds without a change after which a mounted volume is read directly."""
+QUIET_TIME_WITH_COPY = 24 * 3600.0
+"""Changing between the volume and its copy makes restic read every file, so a copy is not given up soon."""
+MAX_PASSES = 3
+SHORT_PASS = 3.0
 """Passes before the freeze are repeated while one takes more than this many seconds."""
+
+Receive = Callable[[], Awaitable[Body]]
 
 
 class SnapshotStreams:
     """Serves the snapshot streams of one node."""
 
     def __init__(self, volumes: Volumes, live: LiveVolumes, restic: Restic) -> None:
-        self._volumes, self._live, self._restic = volumes, live, restic
+        self._volumes = volumes
+        self._live = live
+        self._restic = restic
         self._copies = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By volume, held while its copy is in use. A former leader's request may still be ending."""
 
-    async def serve(self, kind: str, channel: Channel, body: Body) -> None:
-        """Serve a stream of any of the kinds, until it is done or the manager closes it."""
-        handler = {ss.PROBE: self._probe, ss.SAVE: self._save, ss.CLEAN: self._clean, ss.LOCKS: self._locks}[
-            kind
-        ]
-        inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
+    async def probe(self, channel: Channel, params: ss.ProbeParams) -> None:
+        """Serve `PROBE`."""
+        await _serve(ss.PROBE, channel, lambda _: self._probe(params))
 
-        async def receive() -> None:
-            while True:
-                await inbox.put(await channel.recv())
+    async def save(self, channel: Channel, params: ss.SaveParams) -> None:
+        """Serve `SAVE`."""
+        await _serve(ss.SAVE, channel, lambda receive: self._save(channel, receive, params))
 
-        work, watch = asyncio.create_task(handler(channel, inbox.get, body)), asyncio.create_task(receive())
-        try:
-            await asyncio.wait([work, watch], return_when=asyncio.FIRST_COMPLETED)
-            result = (work if work.done() else watch).result()
-        except (EngineError, VolumeError, ResticError) as error:
-            raise FailedPrecondition(str(error)) from None
-        finally:
-            work.cancel()
-            watch.cancel()
-            await asyncio.gather(work, watch, return_exceptions=True)
-        await channel.send({"end": msgspec.to_builtins(result)})
+    async def clean(self, channel: Channel, params: ss.CleanParams) -> None:
+        """Serve `CLEAN`."""
+        await _serve(ss.CLEAN, channel, lambda _: self._clean(params))
 
-    async def _probe(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
-        params = msgspec.convert(body, ss.ProbeParams)
+    async def locks(self, channel: Channel, params: ss.LocksParams) -> None:
+        """Serve `LOCKS`."""
+        await _serve(ss.LOCKS, channel, lambda _: self._locks(params))
+
+    async def _probe(self, params: ss.ProbeParams) -> ss.ProbeReply:
         tags = tags_of(PROBE, params.snapshot_id)
-        return await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
+        key = await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
+        return ss.ProbeReply(key)
 
-    async def _locks(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
-        locks = msgspec.convert(body.get("locks"), list[Lock])
-        return [lock for lock in locks if await self._restic.has_ended(lock)]
+    async def _locks(self, params: ss.LocksParams) -> ss.LocksReply:
+        return ss.LocksReply([lock for lock in params.locks if await self._restic.has_ended(lock)])
 
-    async def _clean(self, _channel: Channel, _receive: Callable[[], Awaitable[Body]], body: Body) -> object:
-        keep = msgspec.convert(body, ss.CleanParams).keep
+    async def _clean(self, params: ss.CleanParams) -> Done:
         for volume in await self._volumes.find():
-            if volume.on_disk and volume.name not in keep:
+            if volume.on_disk and volume.name not in params.keep:
                 async with self._copies[volume.name]:
                     await self._live.remove_copy(volume)
-        return True
+        return DONE
 
-    async def _save(self, channel: Channel, receive: Callable[[], Awaitable[Body]], body: Body) -> object:
-        params = msgspec.convert(body, ss.SaveParams)
+    async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
         async with AsyncExitStack() as locks:
             for name in sorted(set(params.volumes)):
                 await locks.enter_async_context(self._copies[name])
@@ -97,9 +94,34 @@ class SnapshotStreams:
             if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
                 raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
             try:
-                return await _Save(self._live, self._restic, params, channel, receive).run(volumes)
+                outcomes = await _Save(self._live, self._restic, params, channel, receive).run(volumes)
             except DisturbedError as error:
-                return [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
+                outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
+            return ss.SaveReply(outcomes)
+
+
+async def _serve(
+    call: NodeCall[Any, R], channel: Channel, run: Callable[[Receive], Coroutine[None, None, R]]
+) -> None:
+    """Reply with the result of `run`, or stop that as soon as the manager closes the stream."""
+    inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
+
+    async def receive() -> NoReturn:
+        while True:
+            await inbox.put(await channel.recv())
+
+    work = asyncio.create_task(run(inbox.get))
+    watch: asyncio.Task[R] = asyncio.create_task(receive())
+    try:
+        await asyncio.wait([work, watch], return_when=asyncio.FIRST_COMPLETED)
+        result = work.result() if work.done() else watch.result()
+    except (EngineError, VolumeError, ResticError) as error:
+        raise FailedPrecondition(str(error)) from None
+    finally:
+        work.cancel()
+        watch.cancel()
+        await asyncio.gather(work, watch, return_exceptions=True)
+    await channel.send(call.encode_reply(result))
 
 
 class _Save:
@@ -111,10 +133,13 @@ class _Save:
         restic: Restic,
         params: ss.SaveParams,
         channel: Channel,
-        receive: Callable[[], Awaitable[Body]],
+        receive: Receive,
     ) -> None:
-        self._live, self._restic, self._params = live, restic, params
-        self._channel, self._receive = channel, receive
+        self._live = live
+        self._restic = restic
+        self._params = params
+        self._channel = channel
+        self._receive = receive
         self._methods: dict[str, str] = {}
         self._fingerprints: dict[str, str] = {}
         """Of each volume that is read as unchanged."""
@@ -165,7 +190,8 @@ class _Save:
         running.result()
 
     async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
-        self._methods[volume.name], quiet = ss.FREEZE, 0.0
+        self._methods[volume.name] = ss.FREEZE
+        quiet = 0.0
         if volume.name in self._params.changing:
             return
         if in_use:
@@ -173,7 +199,8 @@ class _Save:
         else:
             self._unmounted.add(volume.name)
         if fingerprint := await self._live.fingerprint(volume, quiet):
-            self._methods[volume.name], self._fingerprints[volume.name] = ss.UNCHANGED, fingerprint
+            self._methods[volume.name] = ss.UNCHANGED
+            self._fingerprints[volume.name] = fingerprint
 
     async def _precopy(self, volumes: list[LocalVolume]) -> None:
         loop = asyncio.get_running_loop()
@@ -191,8 +218,10 @@ class _Save:
         self._parents = msgspec.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
 
     async def _freeze(self, volumes: list[LocalVolume]) -> None:
-        names, limit = [volume.name for volume in volumes], self._params.freeze_timeout
-        writers, now = await self._live.writers(names), None
+        names = [volume.name for volume in volumes]
+        limit = self._params.freeze_timeout
+        writers = await self._live.writers(names)
+        now = None
         async with self._live.freeze(volumes, writers, limit) as freeze:
             await self._await_turn()
             await freeze.begin()
@@ -208,7 +237,9 @@ class _Save:
             raise DisturbedError("one of its containers started or stopped during the freeze")
 
     async def _upload(self, volume: LocalVolume) -> ss.Outcome:
-        params, method, parent = self._params, self._methods[volume.name], self._parents.get(volume.name)
+        params = self._params
+        method = self._methods[volume.name]
+        parent = self._parents.get(volume.name)
         # What was read during writes may be older than its timestamps say.
         usable = parent is not None and parent.method == method
         node_tag = f"node={params.node_name}".replace(",", "_")
@@ -228,9 +259,13 @@ class _Save:
             return ss.Outcome(name=volume.name, method=method, error=str(error))
         frozen_for = round(self._frozen_for * SECOND) if method == ss.FREEZE else 0
         return ss.Outcome(
-            name=volume.name, restic_id=saved.id, method=method, size=saved.size, added=saved.added,
+            name=volume.name,
+            restic_id=saved.id,
+            method=method,
+            size=saved.size,
+            added=saved.added,
             frozen_for=frozen_for,
-        )  # fmt: skip
+        )
 
     async def _checked(self, volume: LocalVolume, outcome: ss.Outcome) -> ss.Outcome:
         """Withdraw the outcome of a volume that was read as unchanged, and has changed."""

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-import msgspec
-
 from swarmpy.agent.tasks.images import ImagePuller, TrackFetch
 from swarmpy.agent.tasks.pushed_images import ImageFetcher, Progress
+from swarmpy.model.calls import DONE
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import engine_tag, id_in_tag
-from swarmpy.ports import Body, Channel, DownloadError, Engine, EngineError, EngineUnavailableError
+from swarmpy.ports import Channel, DownloadError, Engine, EngineError, EngineUnavailableError
 from swarmpy.streams import image_transfer as transfer
 
 logger = logging.getLogger(__name__)
@@ -23,7 +22,9 @@ class ImageSupply:
     """Provides images. Without a `fetcher`, it only pulls."""
 
     def __init__(self, engine: Engine, fetcher: ImageFetcher | None, track: TrackFetch) -> None:
-        self._engine, self._fetcher, self._track = engine, fetcher, track
+        self._engine = engine
+        self._fetcher = fetcher
+        self._track = track
         self._puller = ImagePuller(engine, track)
         self._copies: dict[str, str] = {}
         """The Engine's tag of each copy from another node, by its key."""
@@ -72,9 +73,8 @@ class ImageSupply:
         tag = self._copies.get(key, "")
         return tag if tag and await self._engine.has_image(tag) else ""
 
-    async def serve_prepare(self, channel: Channel, params: Body) -> None:
+    async def serve_prepare(self, channel: Channel, wanted: transfer.PrepareParams) -> None:
         """Serve the stream `PREPARE`."""
-        wanted = msgspec.convert(params, transfer.PrepareParams)
         work = asyncio.create_task(
             self.provide(wanted.image, wanted.auth, wanted.copy_key, lambda _: None), name="image-prepare"
         )
@@ -86,4 +86,4 @@ class ImageSupply:
             raise FailedPrecondition(str(error)) from None
         finally:
             work.cancel()
-        await channel.send({"end": True})
+        await channel.send(transfer.PREPARE.encode_reply(DONE))

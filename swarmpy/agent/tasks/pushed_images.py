@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from swarmpy.model import platforms
+from swarmpy.model.calls import DONE
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import DIGEST, MAX_CONFIG_BYTES, engine_tag, parse_config
 from swarmpy.model.objects import Blob, Image
@@ -64,6 +65,9 @@ class _Fetch:
                 listener(message)
 
 
+_Opened = tuple[Channel, transfer.ReceiveParams]
+
+
 class ImageFetcher:
     """Fetches each image once for all tasks. `managers` returns (node ID, address) pairs."""
 
@@ -75,11 +79,15 @@ class ImageFetcher:
         managers: Callable[[], list[tuple[str, str]]],
         facts: Callable[[], NodeContext],
     ) -> None:
-        self._store, self._images, self._engine = ports.store, ports.engine, engine
-        self._transport, self._managers, self._facts = transport, managers, facts
+        self._store = ports.store
+        self._images = ports.engine
+        self._engine = engine
+        self._transport = transport
+        self._managers = managers
+        self._facts = facts
         self._limit = asyncio.Semaphore(MAX_CONCURRENT_FETCHES)
         self._fetches: dict[str, _Fetch] = {}
-        self._expected: dict[str, tuple[asyncio.Future[tuple[Channel, Body]], asyncio.Event]] = {}
+        self._expected: dict[str, tuple[asyncio.Future[_Opened], asyncio.Event]] = {}
         """By image ID or copy key, the stream that a manager was asked for and the event that releases it."""
 
     async def fetch(self, image_id: str, progress: Progress) -> None:
@@ -100,7 +108,8 @@ class ImageFetcher:
         """Load the image that `key` stands for from another node (see `plan.image_copies`), under the tag of
         a pushed image. Return its ID, or "" if no node has it. Raises EngineError.
         """
-        fetch, problem = _Fetch(listeners=[progress]), ""
+        fetch = _Fetch(listeners=[progress])
+        problem = ""
         addresses = self._addresses()
         while addresses:
             reused_layers = fetch.reuse_layers
@@ -124,14 +133,14 @@ class ImageFetcher:
             raise EngineError(problem)
         return ""
 
-    async def accept(self, channel: Channel, params: Body) -> None:
+    async def accept(self, channel: Channel, params: transfer.ReceiveParams) -> None:
         """Serve the stream `RECEIVE`: lend it to the fetch that asked for it."""
-        stream, released = self._expected.get(str(params.get("id")), (None, None))
+        stream, released = self._expected.get(params.id, (None, None))
         if stream is None or released is None or stream.done():
             raise Unavailable("the image is no longer needed")
         stream.set_result((channel, params))
         await released.wait()
-        await channel.send({"end": True})
+        await channel.send(transfer.RECEIVE.encode_reply(DONE))
 
     async def _try_managers(self, image_id: str, fetch: _Fetch) -> None:
         errors: dict[str, str] = {}
@@ -140,7 +149,7 @@ class ImageFetcher:
             for address in self._addresses():
                 try:
                     async with self._open(address, image_id, {"image": image_id}) as (channel, params):
-                        return await self._load(channel, _checked(params.get("image"), image_id), fetch)
+                        return await self._load(channel, _checked(params.image, image_id), fetch)
                 except (ClusterError, RemoteError, TransportError) as error:
                     errors[address] = str(error)
                     logger.info("image fetch failed: image=%s manager=%s error=%s", image_id, address, error)
@@ -161,7 +170,7 @@ class ImageFetcher:
         return [address for _, address in sorted(self._managers(), key=rank) if address]
 
     @asynccontextmanager
-    async def _open(self, address: str, key: str, body: Body) -> AsyncIterator[tuple[Channel, Body]]:
+    async def _open(self, address: str, key: str, body: Body) -> AsyncIterator[_Opened]:
         stream, released = self._expected[key] = (
             asyncio.get_running_loop().create_future(),
             asyncio.Event(),
@@ -200,7 +209,8 @@ class ImageFetcher:
 
     async def _load_layers(self, channel: Channel, image: Image, skipped: int, fetch: _Fetch) -> None:
         blobs = list(dict.fromkeys((image.config, *image.layers[skipped:])))
-        total, done = sum(blob.size for blob in blobs), 0
+        total = sum(blob.size for blob in blobs)
+        done = 0
 
         async def read(blob: Blob) -> AsyncGenerator[bytes, None]:
             nonlocal done
@@ -214,8 +224,11 @@ class ImageFetcher:
         await self._images.load(image, blobs, read)
         logger.info(
             "pushed image loaded: image=%s layers=%d reused=%d bytes=%d",
-            image.id, len(image.layers), skipped, total,
-        )  # fmt: skip
+            image.id,
+            len(image.layers),
+            skipped,
+            total,
+        )
 
     def _read(self, channel: Channel, blob: Blob) -> AsyncGenerator[bytes, None]:
         if blob.digest in self._store.digests():

@@ -7,28 +7,18 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from swarmpy.model.calls import Empty
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import pinned_id
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan import features
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import image_transfer as transfer
+from swarmpy.streams.calls import open_call, supports
 
-LIST_TIMEOUT = 30.0
-"""Seconds for one node's listing, which includes connecting."""
-REMOVE_TIMEOUT = 120.0
-"""Seconds for the removal of one image."""
 MAX_MESSAGES = 100
 """Maximum messages in one node's listing, which is enough for some 100,000 blobs."""
 MAX_ERROR_LENGTH = 500
-
-
-class _Part(msgspec.Struct, frozen=True):
-    blobs: tuple[str, ...] = ()
-    loaded: tuple[str, ...] = ()
-    end: bool = False
-    problem: str = ""
 
 
 @dataclass(slots=True)
@@ -47,7 +37,7 @@ class Inventory:
 
 async def collect(control: ControlPlane, state: ClusterState) -> list[Inventory]:
     """Ask all nodes that can have pushed images, and return the answers by hostname."""
-    nodes = [node for node in state.nodes if features.node_level(node.description) >= features.IMAGES.level]
+    nodes = [node for node in state.nodes if supports(node, transfer.LIST)]
     found = await asyncio.gather(*(_ask(control, node) for node in nodes))
     return sorted(found, key=lambda item: item.node.hostname)
 
@@ -55,13 +45,13 @@ async def collect(control: ControlPlane, state: ClusterState) -> list[Inventory]
 async def _ask(control: ControlPlane, node: Node) -> Inventory:
     inventory = Inventory(node)
     try:
-        async with asyncio.timeout(LIST_TIMEOUT), control.open_stream(node, transfer.LIST, {}) as stream:
+        async with open_call(control.open_stream, node, transfer.LIST, Empty()) as stream:
             for _ in range(MAX_MESSAGES):
-                part = msgspec.convert(await stream.recv(), _Part)
+                part = await stream.reply()
                 inventory.blobs.update(filter(lambda digest: pinned_id(f"@{digest}"), part.blobs))
                 inventory.loaded.update(filter(lambda key: pinned_id(f"@sha256:{key}"), part.loaded))
                 if part.end:
-                    inventory.error = part.problem[:MAX_ERROR_LENGTH]
+                    inventory.error = (part.problem or "")[:MAX_ERROR_LENGTH]
                     return inventory
             raise Unavailable("its list of images is too long")
     except TimeoutError:
@@ -73,14 +63,15 @@ async def _ask(control: ControlPlane, node: Node) -> Inventory:
 async def remove(control: ControlPlane, node: Node, ids: list[str], *, clear_store: bool) -> dict[str, str]:
     """Remove images from a node's Engine, and return the error for each one that is still there."""
     errors, remaining = {}, list(ids)
+    params = transfer.RemoveParams(clear_store=clear_store)
     try:
-        async with control.open_stream(node, transfer.REMOVE, {"clear_store": clear_store}) as stream:
+        async with open_call(control.open_stream, node, transfer.REMOVE, params) as stream:
             for image_id in [*ids, ""]:
-                async with asyncio.timeout(REMOVE_TIMEOUT):
-                    await stream.send({"image": image_id})
-                    if failed := (await stream.recv()).get("failed"):
-                        errors[image_id] = str(failed)[:MAX_ERROR_LENGTH]
+                stream.extend()
+                await stream.send({"image": image_id})
+                if failed := (await stream.reply()).failed:
+                    errors[image_id] = failed[:MAX_ERROR_LENGTH]
                 remaining = remaining[1:]
-    except (ClusterError, TimeoutError) as error:
+    except (ClusterError, TimeoutError, msgspec.ValidationError) as error:
         errors |= dict.fromkeys(remaining, str(error)[:MAX_ERROR_LENGTH] or "its Engine did not respond")
     return errors

@@ -10,8 +10,6 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
-import msgspec
-
 from swarmpy.api.context import ApiContext, shielded
 from swarmpy.model.commands import RecordImage, RecordPlatforms
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
@@ -23,6 +21,7 @@ from swarmpy.ports import EngineError
 from swarmpy.ports.images import ImagePorts, LocalImage
 from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import image_transfer as transfer
+from swarmpy.streams.calls import open_call
 
 Emit = Callable[[dict[str, Any]], None]
 Pushed = tuple[Image, list[Image]]
@@ -161,9 +160,8 @@ class Push:
 
     async def _copy(self, node: Node, image: Image, streams: AsyncExitStack) -> str:
         """Return the error, if any. The manager holds the blobs for as long as `streams` stays open."""
-        opening = self._context.control().open_stream(
-            node, transfer.STORE, {"image": msgspec.to_builtins(image)}
-        )
+        params = transfer.StoreParams(image=image)
+        opening = open_call(self._context.control().open_stream, node, transfer.STORE, params)
         try:
             stream = await streams.enter_async_context(opening)
             await transfer.send_blobs(stream, self._store, images.blob_sizes([image]), self._count_sent)

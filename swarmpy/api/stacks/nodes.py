@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
 from swarmpy.api.volumes import image_volumes
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Reply, Request, Source
+from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan import features
 from swarmpy.plan.stack import Stack, Survey
 from swarmpy.plan.stack.binds import paths_to_inspect
 from swarmpy.plan.stack.model import owned
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import call_node, supports
 from swarmpy.streams.fan_out import ask_each
-
-TIMEOUT = 20.0
-"""Seconds for a node to open the stream and answer."""
 
 
 async def survey(control: ControlPlane, state: ClusterState, stack: Stack, local_node: str) -> Survey:
@@ -28,9 +24,9 @@ async def survey(control: ControlPlane, state: ClusterState, stack: Stack, local
     paths, sources = paths_to_inspect(stack), dict[str, dict[str, Source]]()
 
     async def inspect(node: Node) -> str:
-        if features.node_level(node.description) < features.BIND_SOURCES.level:
-            return f"node {node.hostname} needs swarmpy {features.VERSIONS[features.BIND_SOURCES.level]}"
-        reply = await _request(control, node, INSPECT, paths)
+        if not supports(node, INSPECT):
+            return f"node {node.hostname} needs swarmpy {features.VERSIONS[INSPECT.level]}"
+        reply = await call_node(control.open_stream, node, INSPECT, Request(paths=paths))
         sources[node.id] = reply.sources
         return reply.problem and f"node {node.hostname}: {reply.problem}"
 
@@ -48,13 +44,7 @@ async def create_directory(control: ControlPlane, node_id: str, path: str) -> No
         raise FailedPrecondition(f"node {node_id} has left the cluster")
 
     async def create(target: Node) -> str:
-        return (await _request(control, target, CREATE, {path: False})).problem
+        return (await call_node(control.open_stream, target, CREATE, Request(paths={path: False}))).problem
 
     if problems := await ask_each([node], create):
         raise FailedPrecondition(problems[node_id])
-
-
-async def _request(control: ControlPlane, node: Node, kind: str, paths: dict[str, bool]) -> Reply:
-    params = msgspec.to_builtins(Request(paths=paths))
-    async with asyncio.timeout(TIMEOUT), control.open_stream(node, kind, params) as stream:
-        return msgspec.convert(await stream.recv(), Reply)

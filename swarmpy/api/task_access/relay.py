@@ -18,11 +18,13 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from swarmpy.model.calls import NodeCall, Q
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.streams import task_access as ts
 from swarmpy.ports import ControlPlane, Stream
 from swarmpy.streams import tunnel
+from swarmpy.streams.calls import open_call
 
 MAX_REPLY_BYTES = 4 * 1024 * 1024
 """Maximum size of a response that is not an archive."""
@@ -50,21 +52,21 @@ class RemoteTask:
         operation: ts.Operation,
         query: dict[str, str],
         body: AsyncIterator[bytes],
-        kind: str = ts.REQUEST,
+        call: NodeCall[ts.RequestParams, ts.Reply] = ts.REQUEST,
     ) -> AsyncIterator[tuple[ts.Reply, AsyncIterator[bytes]]]:
         """Send a request to the node's Engine, and yield the response's head and body."""
         params = ts.RequestParams(target=self.target, operation=operation, query=query)
         async with (
-            self.control.open_stream(self.node, kind, msgspec.to_builtins(params)) as stream,
+            open_call(self.control.open_stream, self.node, call, params) as stream,
             tunnel.running(tunnel.send_chunks(stream, body)),  # the Engine may answer before it has read all
         ):
-            yield await self._read_reply(stream), tunnel.receive_chunks(stream)
+            yield await self._read_reply(call, stream), tunnel.receive_chunks(stream)
 
     @asynccontextmanager
-    async def session(self, kind: str, params: ts.ExecParams | ts.ConnectParams) -> AsyncIterator[Stream]:
+    async def session(self, call: NodeCall[Q, ts.Reply], params: Q) -> AsyncIterator[Stream]:
         """Yield a stream once the agent has connected its end."""
-        async with self.control.open_stream(self.node, kind, msgspec.to_builtins(params)) as stream:
-            await self._read_reply(stream)
+        async with open_call(self.control.open_stream, self.node, call, params) as stream:
+            await self._read_reply(call, stream)
             yield stream
 
     async def read_body(self, chunks: AsyncIterator[bytes]) -> bytes:
@@ -83,11 +85,11 @@ class RemoteTask:
         except (ValueError, RecursionError) as error:
             raise self._malformed(error) from None
 
-    async def _read_reply(self, stream: Stream) -> ts.Reply:
+    async def _read_reply(self, call: NodeCall[Q, ts.Reply], stream: Stream) -> ts.Reply:
         while not (message := await stream.recv()):
             continue
         try:
-            return msgspec.convert(message, ts.Reply)
+            return call.decode_reply(message)
         except msgspec.ValidationError as error:
             raise self._malformed(error) from None
 

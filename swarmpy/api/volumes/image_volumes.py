@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
 
-import msgspec
-
 from swarmpy.model.objects import Node, Task
-from swarmpy.model.streams.image_volumes import LIST, ImageVolumes, Reply, Request
+from swarmpy.model.streams.image_volumes import LIST, ImageVolumes, Request
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_nodes
 
-TIMEOUT = 15.0
-"""Seconds for a node to open the stream and inspect the containers."""
 MAX_PATHS, MAX_TEXT_LENGTH = 8, 500
 """What is kept of a node's reply: paths per task, and characters per path."""
 
@@ -30,9 +26,7 @@ async def _ask(
     control: ControlPlane, node: Node, tasks: tuple[str, ...], paths: dict[str, tuple[str, ...]]
 ) -> str:
     """Add one node's answers to `paths`, and return the problem that it reports, if any."""
-    params = msgspec.to_builtins(Request(tasks=tasks))
-    async with asyncio.timeout(TIMEOUT), control.open_stream(node, LIST, params) as stream:
-        reply = msgspec.convert(await stream.recv(), Reply)
+    reply = await call_node(control.open_stream, node, LIST, Request(tasks=tasks))
     for task in reply.tasks.keys() & tasks:  # a node is believed only about its own tasks
         paths[task] = tuple(path[:MAX_TEXT_LENGTH] for path in reply.tasks[task][:MAX_PATHS])
     return reply.problem and f"node {node.hostname}: {reply.problem}"

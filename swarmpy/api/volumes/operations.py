@@ -27,6 +27,7 @@ from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.moves import services_needing
 from swarmpy.ports import ControlPlane
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.volume_copy import Progress, expect, find_volumes, open_import, read_archive
 from swarmpy.streams.volume_lease import Lease
 from swarmpy.streams.volume_move import running_slots
@@ -129,7 +130,8 @@ class VolumeOperations:
     async def _delete(self, name: str, node: Node, *, may_remove: bool) -> None:
         """A volume that was not listed was not checked. The Engine leaves out those of a failing plugin."""
         if may_remove:
-            async with self._control.open_stream(node, vs.REMOVE, {"name": name}) as stream:
+            params = vs.RemoveParams(name=name)
+            async with open_call(self._control.open_stream, node, vs.REMOVE, params) as stream:
                 await expect(stream, "end")
         elif await find_volumes(self._control.open_stream, node, name):
             raise Unavailable(f"node {node.hostname} did not list volume {name} at first: try again")

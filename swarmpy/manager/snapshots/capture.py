@@ -36,12 +36,13 @@ from swarmpy.ports.gateway import Access, Grant
 from swarmpy.ports.images import BlobStore
 from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.cluster_snapshot import save_cluster
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 from swarmpy.streams.snapshot_gateway import granted, with_cause
 from swarmpy.streams.snapshot_nodes import remove_copies
 from swarmpy.streams.snapshot_repository import manifests, read_manifest, tolerant_listing, write_manifest
-from swarmpy.streams.volume_copy import OpenStream, find_volumes
+from swarmpy.streams.volume_copy import find_volumes
 from swarmpy.streams.volume_repositories import VolumeRepositories
 
 MAX_ATTEMPTS = 3
@@ -70,17 +71,23 @@ class Capture:
     """One attempt at the snapshot `run` of `state`. It keeps what each node is doing in `activities`."""
 
     def __init__(
-        self, resources: Resources, state: ClusterState, run: Snapshot, settings: SnapshotSettings,
+        self,
+        resources: Resources,
+        state: ClusterState,
+        run: Snapshot,
+        settings: SnapshotSettings,
         activities: dict[str, str],
-    ) -> None:  # fmt: skip
+    ) -> None:
         assert state.cluster is not None
-        self._resources, self._state, self._run, self._settings = resources, state, run, settings
-        self._restic, self._repository, self._host = (
-            resources.restic,
-            settings.repository,
-            host_of(state.cluster.id),
-        )
-        self._activities, self._cluster_id = activities, state.cluster.id
+        self._resources = resources
+        self._state = state
+        self._run = run
+        self._settings = settings
+        self._restic = resources.restic
+        self._repository = settings.repository
+        self._host = host_of(state.cluster.id)
+        self._activities = activities
+        self._cluster_id = state.cluster.id
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By node ID. A node works on one group at a time, apart from snapshot commands."""
         self._previous: Manifest | None = None
@@ -157,10 +164,15 @@ class Capture:
         self._activities[""] = "storing the cluster state"
         try:
             ids, errors = await save_cluster(
-                self._restic, self._repository, self._state, self._resources.blobs, host=self._host,
-                tags=tags_of(CLUSTER, self._run.id), now=self._run.started_at,
+                self._restic,
+                self._repository,
+                self._state,
+                self._resources.blobs,
+                host=self._host,
+                tags=tags_of(CLUSTER, self._run.id),
+                now=self._run.started_at,
                 salt=self._resources.entropy.token(SALT_BYTES),
-            )  # fmt: skip
+            )
         except (ResticError, ClusterError) as error:
             results.errors.append(f"the cluster state: {error}")
         else:
@@ -183,19 +195,23 @@ class Capture:
         for part in parts:
             for outcome in part.outcomes:
                 key = outcome.name, part.node.id
-                results.outcomes[key], results.instants[key] = outcome, instant
+                results.outcomes[key] = outcome
+                results.instants[key] = instant
 
     def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> _Part:
         node = self._state.nodes[node_id]
         services = {task.service_id for task in self._state.tasks_on(node_id)}
         params = ss.SaveParams(
-            host=self._host, snapshot_id=self._run.id, node_name=node.hostname,
-            volumes=names, freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
+            host=self._host,
+            snapshot_id=self._run.id,
+            node_name=node.hostname,
+            volumes=names,
+            freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
             command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
-        )  # fmt: skip
+        )
         if not uses_gateway(self._settings, node):
             return _Part(node, replace(params, repository=self._repository), (), self._activities)
         grants = [
@@ -251,12 +267,15 @@ class _Part:
     def __init__(
         self, node: Node, params: ss.SaveParams, grants: Sequence[Grant], activities: dict[str, str]
     ) -> None:
-        self.node, self.params, self._activities = node, params, activities
+        self.node = node
+        self.params = params
+        self._activities = activities
         self._grants = grants
         self._access: dict[str, Access] = {}
         self._key = f"{node.id}/{params.volumes[0]}"
         self.outcomes: list[ss.Outcome] = []
-        self.ended, self._exit = False, AsyncExitStack()
+        self.ended = False
+        self._exit = AsyncExitStack()
         self._stream: Stream
 
     async def take(self, step: Callable[[_Part], Awaitable[None]]) -> None:
@@ -278,7 +297,7 @@ class _Part:
             access = await self._exit.enter_async_context(granting)
             self._access = dict(zip(self.params.volumes, access, strict=True))
         params = replace(self.params, repositories={key: one.repository for key, one in self._access.items()})
-        opening = resources.open_stream(self.node, ss.SAVE, msgspec.to_builtins(params))
+        opening = open_call(resources.open_stream, self.node, ss.SAVE, params)
         self._stream = await self._exit.enter_async_context(opening)
         await self._expect("ready")
         self._activities.pop(self._key, None)
@@ -302,7 +321,7 @@ class _Part:
             self._activities[self._key] = text[:MAX_PROGRESS_LENGTH]
             message = await self._receive()
         if "end" in message:
-            self._end(msgspec.convert(message["end"], list[ss.Outcome]))
+            self._end(ss.SAVE.decode_reply(message).end)
         elif key not in message:
             raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
 

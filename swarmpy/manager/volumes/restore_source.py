@@ -12,8 +12,8 @@ from swarmpy.model.snapshots import within
 from swarmpy.plan.snapshots.isolation import gets_credentials
 from swarmpy.ports.gateway import Gateway, Grant
 from swarmpy.ports.restic import ResticError
+from swarmpy.streams.calls import OpenStream
 from swarmpy.streams.snapshot_gateway import granted, with_cause
-from swarmpy.streams.volume_copy import OpenStream
 
 
 @asynccontextmanager

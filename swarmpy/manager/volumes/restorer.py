@@ -11,7 +11,6 @@ import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.manager.leader_loop import LeaderContext
@@ -27,6 +26,7 @@ from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import Stream
 from swarmpy.ports.restic import Restic
 from swarmpy.state.snapshot import ClusterState
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.volume_copy import expect
 from swarmpy.streams.volume_lease import Lease
 
@@ -78,7 +78,7 @@ class _Attempt:
             async with AsyncExitStack() as streams, AsyncExitStack() as access:
                 repository, snapshot = await access.enter_async_context(await self._source(state, node))
                 params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
-                opening = self._leader.open_stream(node, vs.RESTORE, msgspec.to_builtins(params))
+                opening = open_call(self._leader.open_stream, node, vs.RESTORE, params)
                 await self._stage(stream := await streams.enter_async_context(opening))
                 await access.aclose()
                 await self._commit(stream, node)

@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from swarmpy.model.calls import Empty, NodeCall
 from swarmpy.model.codec import StrictStruct
 
 Underlay = Literal["plain", "wireguard"]
@@ -21,8 +22,6 @@ OVERHEAD = 80
 """Bytes that WireGuard adds to a packet over IPv6. It needs 20 fewer over IPv4."""
 DEFAULT_MTU = 1500 - OVERHEAD
 MIN_MTU, MAX_MTU = 576, 9000
-REPORT_STREAM = "tunnel.report"
-"""The kind of stream on which a node answers one empty message with its `TunnelReport`."""
 
 
 class UnderlaySpec(StrictStruct, frozen=True, kw_only=True, rename="pascal"):
@@ -136,6 +135,10 @@ class TunnelReport(msgspec.Struct, frozen=True, kw_only=True, tag="tunnel-report
     """kernel or wireguard-go."""
     problem: str = ""
     peers: tuple[PeerReport, ...] = ()
+
+
+REPORT = NodeCall("tunnel.report", Empty, TunnelReport, level=2, timeout=5.0)
+"""The node replies once the manager has sent an empty message."""
 
 
 class Echo(NamedTuple):

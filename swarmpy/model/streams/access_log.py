@@ -10,7 +10,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-READ = "routes.log"
+from swarmpy.model.calls import NodeCall
+
 NO_ROUTE = "no route matches the host and path"
 NO_TASK = "no task accepted the connection"
 HELD_TOO_LONG = "no task became ready within the route's hold-timeout"
@@ -71,3 +72,6 @@ class AccessLogReply(msgspec.Struct, frozen=True, kw_only=True):
 
     entries: tuple[AccessEntry, ...] = ()
     live: bool = False
+
+
+READ = NodeCall("routes.log", AccessLogRequest, AccessLogReply, level=2, timeout=None)

@@ -1,7 +1,4 @@
-"""Sources of bind mounts: the stream kinds that inspect paths on a node and create directories there.
-
-For both kinds, the manager sends a `Request` as the stream's parameters and gets one `Reply`.
-"""
+"""Sources of bind mounts: the stream kinds that inspect paths on a node and create directories there."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-INSPECT, CREATE = "bind.inspect", "bind.create"
+from swarmpy.model.calls import NodeCall
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,3 +36,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
     sources: dict[str, Source] = {}
     problem: str = ""
+
+
+INSPECT = NodeCall("bind.inspect", Request, Reply, level=2, timeout=20.0)
+CREATE = NodeCall("bind.create", Request, Reply, level=2, timeout=20.0)

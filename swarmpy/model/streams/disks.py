@@ -8,10 +8,15 @@ from __future__ import annotations
 
 import msgspec
 
-USAGE, PRUNE = "disk.usage", "disk.prune"
-ENGINE, CONTAINERD, STATE = "engine", "containerd", "swarmpy"
-"""Whose directory a `DiskUsage` describes."""
-IMAGE, BUILD_CACHE = "image", "build-cache"
+from swarmpy.model.calls import Empty, NodeCall
+
+# Whose directory a `DiskUsage` describes.
+ENGINE = "engine"
+CONTAINERD = "containerd"
+STATE = "swarmpy"
+
+IMAGE = "image"
+BUILD_CACHE = "build-cache"
 
 
 def _percent(used: int, free: int) -> float:
@@ -89,3 +94,8 @@ class PruneEvent(msgspec.Struct, frozen=True, kw_only=True):
 
     removal: Removal | None = None
     summary: PruneSummary | None = None
+
+
+USAGE = NodeCall("disk.usage", Empty, NodeUsage, level=2, timeout=2.0)
+PRUNE = NodeCall("disk.prune", PruneParams, PruneEvent, level=2, timeout=10.0)
+"""The timeout is for the node to begin. The manager extends it for each removal."""

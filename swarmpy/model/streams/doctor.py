@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-KIND = "doctor"
+from swarmpy.model.calls import Empty, NodeCall
 
 _Text = Annotated[str, msgspec.Meta(max_length=2000)]
 
@@ -33,3 +33,6 @@ class Report(msgspec.Struct, frozen=True):
     """All of a node's findings."""
 
     findings: Annotated[tuple[HostFinding, ...], msgspec.Meta(max_length=200)]
+
+
+EXAMINE = NodeCall("doctor", Empty, Report, level=2, timeout=20.0)

@@ -1,13 +1,10 @@
-"""Volumes that only a task's image declares (`VOLUME`): the stream kind that asks a node for them.
-
-The manager sends a `Request` as the stream's parameters and gets one `Reply`.
-"""
+"""Volumes that only a task's image declares (`VOLUME`): the stream kind that asks a node for them."""
 
 from __future__ import annotations
 
 import msgspec
 
-LIST = "task.image-volumes"
+from swarmpy.model.calls import NodeCall
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -21,6 +18,9 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
     tasks: dict[str, tuple[str, ...]] = {}
     problem: str = ""
+
+
+LIST = NodeCall("task.image-volumes", Request, Reply, level=1, timeout=15.0)
 
 
 class ImageVolumes(msgspec.Struct, frozen=True):

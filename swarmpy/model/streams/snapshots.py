@@ -1,28 +1,28 @@
 """The stream kinds with which nodes store their volumes in a repository, and their messages.
 
-| Kind | Parameters | Messages from the agent (<) and from the manager (>) |
-|---|---|---|
-| `PROBE` | `ProbeParams` | < `end` with the ID of a small restic snapshot |
-| `SAVE` | `SaveParams` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; |
-| | | < `end` with an `Outcome` for each volume |
-| `CLEAN` | `CleanParams` | < `end` |
-| `LOCKS` | `locks`, of `Lock` | < `end` with the locks whose process has ended |
-| `RELAY` | | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
-| | | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
+| Kind | Messages from the agent (<) and from the manager (>), if there is more than the reply |
+|---|---|
+| `SAVE` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; < the reply |
+| `RELAY` | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
+| | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
 
 During a `SAVE`, the agent also sends `progress` at any time. It stops as soon as the stream ends.
 """
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
+from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.objects import Repository
 
-PROBE, SAVE, CLEAN, LOCKS = KINDS = ("snapshot.probe", "snapshot.save", "snapshot.clean", "snapshot.locks")
-RELAY = "snapshot.relay"
-FREEZE, UNCHANGED, COMMAND, EXCLUDED = "freeze", "unchanged", "command", "excluded"
-"""How a volume was read: from a copy, directly with no write meanwhile, directly after a command, or not."""
+# How a volume was read: from a copy, directly with no write meanwhile, directly after a command, or not.
+FREEZE = "freeze"
+UNCHANGED = "unchanged"
+COMMAND = "command"
+EXCLUDED = "excluded"
 
 
 class ProbeParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +31,12 @@ class ProbeParams(msgspec.Struct, frozen=True, kw_only=True):
     repository: Repository
     host: str
     snapshot_id: str
+
+
+class ProbeReply(msgspec.Struct, frozen=True):
+    """The ID of the small restic snapshot that the node has written."""
+
+    end: str
 
 
 class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,10 +80,41 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     disturbed: bool = False
 
 
+class SaveReply(msgspec.Struct, frozen=True):
+    """An outcome for each volume."""
+
+    end: list[Outcome]
+
+
 class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
     """Removes the local copies of all volumes but `keep`."""
 
     keep: tuple[str, ...] = ()
+
+
+class Lock(msgspec.Struct, frozen=True, kw_only=True):
+    """The holder of a lock in a repository."""
+
+    hostname: str = ""
+    pid: int = 0
+
+    @property
+    def node_id(self) -> str:
+        """The node whose restic made it, or "" if that is not one of swarmpy's."""
+        found = re.fullmatch(r"swarmpy-([0-9a-z]+)-[0-9a-f]+", self.hostname)
+        return found[1] if found else ""
+
+
+class LocksParams(msgspec.Struct, frozen=True):
+    """Asks whether the processes that hold these locks still run."""
+
+    locks: list[Lock]
+
+
+class LocksReply(msgspec.Struct, frozen=True):
+    """The locks whose process has ended."""
+
+    end: list[Lock]
 
 
 class StorageRequest(msgspec.Struct, frozen=True):
@@ -87,3 +124,10 @@ class StorageRequest(msgspec.Struct, frozen=True):
     method: str
     path: str
     range: str = ""
+
+
+PROBE = NodeCall("snapshot.probe", ProbeParams, ProbeReply, level=2, timeout=120.0)
+SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, level=2, timeout=None)
+CLEAN = NodeCall("snapshot.clean", CleanParams, Done, level=2, timeout=120.0)
+LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, level=3, timeout=10.0)
+RELAY = NodeCall("snapshot.relay", Empty, Empty, level=3, timeout=None)

@@ -10,14 +10,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-REQUEST = "task.request"
-"""One request to the Engine. The manager sends the request's body, and the agent the response's."""
-READ = "task.read"
-"""Like REQUEST, for responses that a client may follow for long, such as logs. Nodes before 0.3.0 lack it."""
-EXEC = "task.exec"
-"""Starts an exec instance and carries its input and output."""
-CONNECT = "task.connect"
-"""One TCP connection inside the task's network namespace."""
+from swarmpy.model.calls import NodeCall
 
 Operation = Literal[
     "inspect", "exec.create", "exec.start", "exec.resize", "exec.inspect",
@@ -62,3 +55,13 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
     status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
     path_stat: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9+/=]*\Z", max_length=16384)] = ""
+
+
+REQUEST = NodeCall("task.request", RequestParams, Reply, level=1, timeout=None)
+"""One request to the Engine. The manager sends the request's body, and the agent the response's."""
+READ = NodeCall("task.read", RequestParams, Reply, level=2, timeout=None)
+"""Like REQUEST, for responses that a client may follow for long, such as logs."""
+EXEC = NodeCall("task.exec", ExecParams, Reply, level=1, timeout=None)
+"""Starts an exec instance and carries its input and output."""
+CONNECT = NodeCall("task.connect", ConnectParams, Reply, level=1, timeout=None)
+"""One TCP connection inside the task's network namespace."""

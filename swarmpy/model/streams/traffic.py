@@ -10,11 +10,8 @@ from typing import Annotated
 
 import msgspec
 
+from swarmpy.model.calls import Empty, NodeCall
 from swarmpy.model.streams.usage import Count
-
-READ = "traffic.read"
-PROXY_STATUS = "proxy.status"
-"""The node brings its proxy up to date, and sends `{"problem": TEXT}`, which is empty if it serves."""
 
 STATUS_CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx")
 LATENCY_BOUNDS_MS = (
@@ -64,13 +61,15 @@ class Counts(msgspec.Struct, frozen=True):
 
     def percentile(self, fraction: float) -> float | None:
         """Estimate a latency in ms as Prometheus does, by interpolation in its bucket. None without data."""
-        rank, lower = fraction * sum(self.latency), 0
+        rank = fraction * sum(self.latency)
+        lower = 0
         if not rank:
             return None
         for count, upper in zip(self.latency, LATENCY_BOUNDS_MS, strict=False):
             if rank <= count:
                 return lower + (upper - lower) * rank / count
-            rank, lower = rank - count, upper
+            rank = rank - count
+            lower = upper
         return lower
 
 
@@ -147,6 +146,17 @@ class Totals(msgspec.Struct, frozen=True):
 
     services: dict[str, Versions] = {}
     tasks: dict[str, TaskTraffic] = {}
+
+
+class ProxyStatus(msgspec.Struct, frozen=True):
+    """`problem` is empty if the proxy serves."""
+
+    problem: str = ""
+
+
+READ = NodeCall("traffic.read", Query, Totals, level=2, timeout=4.0)
+PROXY_STATUS = NodeCall("proxy.status", Empty, ProxyStatus, level=3, timeout=10.0)
+"""The node brings its proxy up to date before it answers."""
 
 
 class Traffic(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-READ = "usage.read"
+from swarmpy.model.calls import NodeCall
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -41,6 +41,10 @@ class UsageReply(msgspec.Struct, frozen=True, kw_only=True):
 
     tasks: dict[str, Counters] = {}
     problem: str = ""
+
+
+READ = NodeCall("usage.read", UsageRequest, UsageReply, level=1, timeout=2.0)
+"""The timeout is for the node to connect. The manager extends it for each reply."""
 
 
 class Sample(msgspec.Struct, frozen=True):

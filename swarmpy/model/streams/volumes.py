@@ -1,17 +1,14 @@
 """The stream kinds for node-local volumes, and their messages.
 
-| Kind | Parameters | Messages from the agent (<) and from the manager (>) |
-|---|---|---|
-| `LIST` | `ListParams` | < a `LocalVolume` as `volume`, for each; < `end` |
-| `MARK` | `MarkParams` | < `end` |
-| `REMOVE` | `VolumeParams` | < `end` |
-| `EXPORT` | `VolumeParams` | < `data`, repeatedly; < `end` with a `Checksum` |
-| `IMPORT` | `ImportParams` | < `ready`; > `data`, repeatedly; > `end` with a `Checksum`; < `staged`; |
-| | | > `commit`; < `end` |
-| `SEND` | `VolumeParams` | < `ready`; for each pass: > `pass`; <> `data`; < `passed` |
-| `RECEIVE` | `ImportParams` | < `ready`; for each pass: > `pass`; <> `data`, < `bytes`; < `passed`; |
-| | | after the last: < `staged`; > `commit`; < `end` |
-| `RESTORE` | `RestoreParams` | < `ready`; < `bytes`, repeatedly; < `staged`; > `commit`; < `end` |
+| Kind | Messages from the agent (<) and from the manager (>), if there is more than the reply |
+|---|---|
+| `LIST` | < a reply for each volume, and one with `end` |
+| `EXPORT` | < `data`, repeatedly; < the reply |
+| `IMPORT` | < `ready`; > `data`, repeatedly; > `end` with a `Checksum`; < `staged`; > `commit`; < the reply |
+| `SEND` | < `ready`; for each pass: > `pass`; <> `data`; < `passed` |
+| `RECEIVE` | < `ready`; for each pass: > `pass`; <> `data`, < `bytes`; < `passed`; |
+| | after the last: < `staged`; > `commit`; < the reply |
+| `RESTORE` | < `ready`; < `bytes`, repeatedly; < `staged`; > `commit`; < the reply |
 
 An `IMPORT`, `RECEIVE` or `RESTORE` that ends before `commit` changes nothing.
 
@@ -27,12 +24,9 @@ from enum import StrEnum
 import google_crc32c
 import msgspec
 
+from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Repository, VolumeUser
-
-LIST, REMOVE, EXPORT, IMPORT = "volume.list", "volume.remove", "volume.export", "volume.import"
-SEND, RECEIVE = "volume.send", "volume.receive"
-RESTORE = "volume.restore"
 
 
 class Pass(StrEnum):
@@ -44,9 +38,6 @@ class Pass(StrEnum):
     """Does the same once the source is idle."""
     VERIFY = "verify"
     """Compares all content and copies what differs, since a write through mmap may leave no new time."""
-
-
-MARK = "volume.mark"
 
 
 class VolumeContainer(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,6 +111,19 @@ class ListParams(msgspec.Struct, frozen=True, kw_only=True):
     """Selects these volumes instead, with their marks. A node on 0.2.0 ignores it."""
 
 
+class ListReply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One volume, or the end of the listing."""
+
+    volume: LocalVolume | None = None
+    end: bool = False
+
+
+class RemoveParams(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects the volume to remove."""
+
+    name: str
+
+
 class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):
     """Selects a volume. With `idle`, an export fails if a running container uses it."""
 
@@ -158,3 +162,19 @@ class Checksum(msgspec.Struct):
         """Add the next part of the archive."""
         self.size += len(data)
         self.crc = google_crc32c.extend(self.crc, data)
+
+
+class ExportReply(msgspec.Struct, frozen=True):
+    """Ends an archive."""
+
+    end: Checksum
+
+
+LIST = NodeCall("volume.list", ListParams, ListReply, level=1, timeout=30.0)
+MARK = NodeCall("volume.mark", MarkParams, Done, level=2, timeout=None)
+REMOVE = NodeCall("volume.remove", RemoveParams, Done, level=1, timeout=None)
+EXPORT = NodeCall("volume.export", VolumeParams, ExportReply, level=1, timeout=None)
+IMPORT = NodeCall("volume.import", ImportParams, Done, level=1, timeout=None)
+SEND = NodeCall("volume.send", VolumeParams, Empty, level=2, timeout=None)
+RECEIVE = NodeCall("volume.receive", ImportParams, Done, level=2, timeout=None)
+RESTORE = NodeCall("volume.restore", RestoreParams, Done, level=2, timeout=None)

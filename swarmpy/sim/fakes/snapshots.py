@@ -11,7 +11,8 @@ from itertools import count
 from typing import Any
 
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import Lock, ResticSnapshot
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.streams.snapshots import Lock
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports.live_volumes import Writer
 from swarmpy.ports.restic import ResticError, Saved

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.lifecycle import Role, TaskState, holds_resources
+from swarmpy.model.streams.bind_sources import INSPECT
 from swarmpy.plan import features, stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.commands import COMMANDS
@@ -63,7 +64,7 @@ class StackHarness(PlanHarness):
                 path: self.sources.get(one.hostname, {}).get(path, stack.model.Source()) for path in paths
             }
             for one in ready
-            if features.node_level(one.description) >= features.BIND_SOURCES.level
+            if features.node_level(one.description) >= INSPECT.level
         }
         volumes = {task.id: self.image_volumes for task in self.state.tasks}
         survey = stack.Survey(sources, local_node="node-m1", image_volumes=volumes)
