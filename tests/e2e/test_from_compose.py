@@ -80,6 +80,11 @@ def task_ids(cluster: Cluster, service: str) -> list[str]:
     return cluster.swarmpy("service", "ps", "-q", service).stdout.split()
 
 
+def running_ids(cluster: Cluster, *services: str) -> list[str]:
+    """Leave out the task history, which the leader trims in its own time."""
+    return [row["ID"] for service in services for row in cluster.tasks(service)]
+
+
 @pytest.fixture
 def sample(debian13_cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A copy of the sample's Compose file, with the lab's images."""
@@ -185,9 +190,9 @@ def test_missing_sources_are_created_or_awaited(debian13_cluster: Cluster, tmp_p
 
     cluster.exec_on("w2", "mkdir", late)
     wait_until(lambda: nodes_of(cluster, "s_disks") == {"w2"}, 90, "the task finds its source")
-    before = [task_ids(cluster, name) for name in ("s_app", "s_disks")]
+    before = running_ids(cluster, "s_app", "s_disks")
     deploy_document(cluster, tmp_path, {"services": services})
-    assert [task_ids(cluster, name) for name in ("s_app", "s_disks")] == before
+    assert running_ids(cluster, "s_app", "s_disks") == before
     cluster.swarmpy("stack", "rm", "s")
 
 
