@@ -1,6 +1,11 @@
 """Contract tests for ports.routes.Proxy while a route has no task, and when a task dies or is lost."""
 
 import asyncio
+import collections
+import contextlib
+import socket
+import ssl
+import time
 
 import aiohttp
 import pytest
@@ -293,3 +298,44 @@ async def test_a_lost_task_that_is_still_the_only_one_may_answer_new_requests(si
     await site.apply({A: REMOTE, **OTHER}, node=lost)
     site.release.set()
     assert (await slow).status == 200
+
+
+def refuse_unread(listener):
+    """Answer and close without reading the body, as gunicorn does with an error."""
+    with contextlib.suppress(OSError):
+        while True:
+            with listener.accept()[0] as connection, contextlib.suppress(OSError):
+                head = b""
+                while not head.endswith(b"\r\n\r\n") and (byte := connection.recv(1)):
+                    head += byte
+                connection.sendall(b"HTTP/1.1 403 No\r\nConnection: close\r\nContent-Length: 2\r\n\r\nno")
+
+
+def post_in_two_parts(site, delay):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname = False
+    tls.verify_mode = ssl.CERT_NONE
+    with tls.wrap_socket(site.socket(), server_hostname="a.test") as connection:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.settimeout(TIMEOUT)
+        connection.connect(("127.0.0.1", 443))
+        connection.sendall(b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 4\r\n\r\n")
+        time.sleep(delay)
+        connection.sendall(b"body")
+        return connection.recv(4096)[:12]
+
+
+@root
+async def test_the_answer_of_a_task_that_leaves_a_form_unread_reaches_the_client(site):
+    delays = [n % 30 / 30_000 for n in range(300)]
+    await site.apply({"a.test": "early"}, certificates())
+    with site.socket() as listener:
+        listener.bind(("127.0.0.1", 9))  # the port of a task that `config` does not know
+        listener.listen()
+        server = asyncio.create_task(asyncio.to_thread(refuse_unread, listener))
+        try:
+            answers = await asyncio.to_thread(lambda: [post_in_two_parts(site, delay) for delay in delays])
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            await server
+    assert collections.Counter(answers) == {b"HTTP/1.1 403": len(delays)}

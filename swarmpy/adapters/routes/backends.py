@@ -22,6 +22,8 @@ session's nice value, the one thing that a rule can set and `show sess` prints.
 """
 MIN_TUNNEL_TIMEOUT = 3600
 """Seconds for which a WebSocket may be idle, unless the route allows more."""
+MAX_AWAITED_BODY = 16_384
+"""Bytes. A larger body is passed on as it arrives."""
 MAX_RATED_CLIENTS = 100_000
 """Clients whose request rate a route remembers. Each takes about 200 bytes."""
 _SECURE = "{ var(txn.scheme) -m str https }"
@@ -84,6 +86,7 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
             yield from with_lua(_hold(route, f"{resumed} {_VACANT}"))
         yield f" http-request allow if {resumed}"
         yield from _restrictions(backend, settings, has_table=pool == name)
+        yield _await_small_body(route)
         yield from _rewrites(backend)
         if backend.canary and pool != name:
             yield from _canary_headers(backend, backend.canary.version)
@@ -176,6 +179,16 @@ def _resume_server(route: Route, directory: str) -> Iterator[str]:
         f" server {RESUME} unix@{directory}/run/{RESUME}.sock backup maxconn 65536 pool-max-conn 0"
         f" send-proxy-v2 proxy-v2-options unique-id{' proto h2' if route.protocol == 'h2c' else ''}"
     )
+
+
+def _await_small_body(route: Route) -> str:
+    """Return the rule that sends a small body together with its headers. A task that answers and closes
+    without reading the body, as gunicorn does with an error, resets the connection, and HAProxy drops the
+    answer if it is still forwarding the body then.
+    """
+    small = f"{{ req.hdr_val(content-length) -m int 1:{MAX_AWAITED_BODY} }}"
+    expects = "{ req.hdr(expect) -m found }"
+    return f" http-request wait-for-body time {route.idle_timeout:d}s if {small} !{expects}"
 
 
 def _unanswered(route: Route) -> Iterator[str]:
