@@ -22,19 +22,15 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from swarmpy import __version__, dns_standby
-from swarmpy.adapters.acme import AcmeClient
 from swarmpy.adapters.balancer_fallback import FallbackBalancer, MigratingBalancer, preferred_name
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor
 from swarmpy.adapters.docker import DockerEngine
-from swarmpy.adapters.docker.storage import DockerStorage
 from swarmpy.adapters.docker.task_access import EngineTaskAccess
 from swarmpy.adapters.doctor import DoctorCommand
 from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.gc_tuning import GcTuner
-from swarmpy.adapters.images.engine import DockerImages
-from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.ipvs import IpvsBalancer, drain_ipvs
 from swarmpy.adapters.linux import descriptors, priority
 from swarmpy.adapters.linux.bind_sources import HostBindSources
@@ -42,19 +38,14 @@ from swarmpy.adapters.linux.devices import DeviceFiles
 from swarmpy.adapters.linux.interfaces import has_address, has_interface, interfaces, source_address_for
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
-from swarmpy.adapters.linux.resources import ProcResources
 from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
-from swarmpy.adapters.notifications.messenger import AppriseMessenger
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.adapters.restic import make_restic
-from swarmpy.adapters.routes.host import HAProxyHost
-from swarmpy.adapters.snapshots import FROZEN_FILE
 from swarmpy.adapters.volumes import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
@@ -64,6 +55,19 @@ from swarmpy.api.metrics.endpoint import MetricsListener
 from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
+from swarmpy.features.disks.adapter.resources import ProcResources
+from swarmpy.features.disks.adapter.storage import DockerStorage
+from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.images.adapter.engine import DockerImages
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
+from swarmpy.features.routes.adapter.acme import AcmeClient
+from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
+from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
+from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.node import record
@@ -84,13 +88,9 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
-from swarmpy.ports.disks import DiskPorts
-from swarmpy.ports.images import ImagePorts
-from swarmpy.ports.restic import Restic
-from swarmpy.ports.tunnels import Tunnels
 
 if TYPE_CHECKING:
-    from swarmpy.adapters.snapshots.engine import EngineLiveVolumes
+    from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
 
 logger = logging.getLogger("swarmpy")
 
@@ -119,7 +119,7 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
 @cache
 def make_tunnels() -> Tunnels:
     """Create the WireGuard adapter, which other nodes never import."""
-    from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
+    from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
 
     return WireGuardTunnels()
 
@@ -189,7 +189,7 @@ class SystemDependencies:
     @property
     def live_volumes(self) -> EngineLiveVolumes:
         """Copies and freezes for snapshots."""
-        from swarmpy.adapters.snapshots.engine import EngineLiveVolumes
+        from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
 
         return EngineLiveVolumes(self.engine.client, str(engine_path(self._engine_url)), self._state_dir)
 

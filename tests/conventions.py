@@ -15,8 +15,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
-REAL_CLOCK_PACKAGES = ("adapters", "lab", "cli", "client", "api", "sim")
-"""Packages that may use the real clock and randomness, and the simulator, which provides its own."""
+REAL_CLOCK_PACKAGES = ("adapters", "adapter", "lab", "cli", "client", "api", "sim")
+"""Packages and roles of features that may use the real clock and randomness, and the simulator, which provides its own."""
 BANNED_CALLS = re.compile(
     r"\b(time\.time|time\.time_ns|time\.monotonic|random\.(?!Random\b)\w+|uuid\.uuid4|datetime\.now|datetime\.utcnow)\("
 )
@@ -70,7 +70,8 @@ def banned_calls() -> Iterator[str]:
     """Report pickle imports, and use of the real clock or randomness in simulated code."""
     for path in sources("swarmpy"):
         text = path.read_text()
-        package = path.relative_to(ROOT / "swarmpy").parts[0]
+        parts = path.relative_to(ROOT / "swarmpy").with_suffix("").parts
+        package = parts[2] if parts[0] == "features" and len(parts) > 2 else parts[0]
         for number, line in enumerate(text.splitlines(), 1):
             if re.match(r"\s*(import|from) (pickle|marshal|shelve)\b", line):
                 yield f"{_where(path, number)} imports {line.split()[1]}: unsafe on untrusted input"

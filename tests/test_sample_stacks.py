@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy import compose
+from swarmpy.features.stacks.plan import deploy
 from swarmpy.model.commands import CreateFile
-from swarmpy.plan import stack
 from tests.plan.harness import PlanHarness
 from tests.plan.orchestrator.test_jobs import submit
 
@@ -27,13 +27,13 @@ def test_a_sample_is_admitted(name):
     files = [("secret", secret) for secret in found.secrets] + [
         ("config", config) for config in found.configs
     ]
-    wanted = stack.Stack(
+    wanted = deploy.Stack(
         "s",
         tuple(map(json.dumps, found.networks)),
         tuple((kind, json.dumps(one | {"Data": None}), base64.b64decode(one["Data"])) for kind, one in files),
         tuple((json.dumps(service), "") for service in found.services),
     )
-    steps = stack.plan(stage.now, stage.state, wanted, "seed")
+    steps = deploy.plan(stage.now, stage.state, wanted, "seed")
     assert [step.action for step in steps] == ["create"] * (1 + len(files) + len(found.services))
 
 

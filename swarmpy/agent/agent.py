@@ -12,15 +12,11 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.agent.bind_sources import BindSourceStreams
-from swarmpy.agent.certificates import CertificateCache
 from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
-from swarmpy.agent.disks.cleanup import DiskStreams
-from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
-from swarmpy.agent.images import ImageStreams
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
@@ -31,18 +27,27 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.network.tunnel_supervisor import TunnelSupervisor
-from swarmpy.agent.routes import RouteProxy
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
-from swarmpy.agent.snapshots.handlers import snapshot_handlers
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.supervision import supervise
 from swarmpy.agent.task_access import TaskStreams
 from swarmpy.agent.tasks import shutdown
-from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
+from swarmpy.features.disks.agent.cleanup import DiskStreams
+from swarmpy.features.disks.agent.monitor import DiskMonitor
+from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.images import streams as image_transfer
+from swarmpy.features.images.agent.fetcher import ImageFetcher
+from swarmpy.features.images.agent.streams import ImageStreams
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.routes.agent.certificates import CertificateCache
+from swarmpy.features.routes.agent.proxy import RouteProxy
+from swarmpy.features.snapshots.agent.handlers import snapshot_handlers
+from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
 from swarmpy.model import messages as m
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
@@ -67,13 +72,8 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
-from swarmpy.ports.disks import DiskPorts
-from swarmpy.ports.images import ImagePorts
-from swarmpy.ports.live_volumes import LiveVolumes
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
-from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
-from swarmpy.streams import image_transfer
 from swarmpy.streams.calls import Handler, handle
 
 logger = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ from typing import Any
 
 from swarmpy import __version__
 from swarmpy.model.objects import NodeDescription, Resource
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 
 
 def describe_node(info: Mapping[str, Any]) -> NodeDescription:

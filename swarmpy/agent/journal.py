@@ -14,6 +14,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan.ledger import Ledger
 from swarmpy.model import codec
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.messages import AssignedTask, ManagerPeer
@@ -21,7 +22,6 @@ from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.network.tunnels import TunnelConfig
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
-from swarmpy.plan.disks.ledger import Ledger
 from swarmpy.ports import Disk
 
 logger = logging.getLogger(__name__)

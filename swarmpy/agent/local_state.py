@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy.agent.observed import Sandbox, running_task
+from swarmpy.features.disks.plan.needs import image_keys
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import RunningTask
 from swarmpy.model.objects import TaskStatus
 from swarmpy.model.specs import template_view
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import LocalTask
-from swarmpy.plan.disks.needs import image_keys
 from swarmpy.ports import ObservedContainer
 
 

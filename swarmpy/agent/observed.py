@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
+from swarmpy.features.disks.plan.logs import is_unlimited
 from swarmpy.model.ids import ID_LENGTH
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, RunningTask
@@ -12,7 +13,6 @@ from swarmpy.model.objects import Attachment, TaskStatus
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks.container import NODE_LABEL, TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Container, Create
-from swarmpy.plan.disks.logs import is_unlimited
 from swarmpy.ports import ObservedContainer
 
 

@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
 from swarmpy.model.snapshots import DATA_DIRECTORY
@@ -25,7 +26,6 @@ from swarmpy.ports import (
     VolumeError,
     Volumes,
 )
-from swarmpy.ports.restic import Restic, ResticError
 from swarmpy.streams.calls import Handler, answer, handle
 
 logger = logging.getLogger(__name__)

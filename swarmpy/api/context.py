@@ -13,16 +13,16 @@ from aiohttp import web
 from swarmpy.api.audit import skip_default_line
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.notifications.port import Messenger
+from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import User
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode, Volumes
 from swarmpy.ports.audit import current_user
-from swarmpy.ports.images import ImagePorts
-from swarmpy.ports.notifications import Messenger
-from swarmpy.ports.restic import Restic
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
 MAX_REQUEST_ID_LENGTH = 128
@@ -107,7 +107,7 @@ class ApiContext:
 
         needed = COMMANDS.find(command).features_of(command)
         if needed:  # an older leader could not name the nodes to upgrade
-            features.require(await control.read_state(), needed)
+            levels.require(await control.read_state(), needed)
         skip_default_line()  # the leader logs the change
         return await shielded(control.submit(command))
 

@@ -16,7 +16,7 @@ from swarmpy.model.calls import Empty
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.doctor import EXAMINE, Time
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problems import survival
 from swarmpy.plan.problems.hosts import Answers, Offset, host_problems
@@ -26,7 +26,7 @@ from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.ports import Clock, ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call, supports
 from swarmpy.streams.fan_out import ask_each
 
@@ -86,7 +86,7 @@ async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -
         if not is_reachable(node):
             return "the node is down"
         if not supports(node, EXAMINE):
-            return f"the node needs swarmpy {features.VERSIONS[EXAMINE.level]} to report"
+            return f"the node needs swarmpy {levels.VERSIONS[EXAMINE.level]} to report"
         async with open_call(control.open_stream, node, EXAMINE, Empty()) as stream:
             sent, started = clock.now(), clock.monotonic()
             await stream.send({})

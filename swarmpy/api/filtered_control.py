@@ -12,7 +12,7 @@ from swarmpy.model.streams.traffic import Traffic
 from swarmpy.model.streams.usage import Usage
 from swarmpy.plan.access.view import View
 from swarmpy.ports import ControlPlane, ManagersView
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PASSED_ON = frozenset(
     {"applied_versions", "logs", "managers", "network_sync_status", "open_stream", "submit"}

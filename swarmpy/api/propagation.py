@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarmpy.api import render
+from swarmpy.features.stacks.plan.releases import history, outcome
 from swarmpy.model.calls import Empty
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.streams.traffic import PROXY_STATUS
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.releases import history, outcome
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node, supports
 from swarmpy.streams.fan_out import ask_each
 
@@ -24,7 +24,7 @@ async def status(
     """Report what has yet to follow the cluster state of `version`, in which the services had converged."""
     nodes = [node for node in state.nodes if node.status.state is not NodeState.DOWN]
     behind: list[Node] = []
-    if features.is_available(state, features.PROPAGATION):
+    if levels.is_available(state, levels.PROPAGATION):
         applied = await control.applied_versions(version)
         behind = [node for node in nodes if applied.get(node.id, 0) < version]
     failing: dict[str, str] = {}

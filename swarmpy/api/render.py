@@ -28,11 +28,11 @@ from swarmpy.plan.cluster.ca_rotation import has_completed
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.devices import usable_devices
-from swarmpy.plan.features import stall_reason
+from swarmpy.plan.levels import stall_reason
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.ports import ManagersView
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Json = dict[str, Any]
 

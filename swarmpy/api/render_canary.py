@@ -12,7 +12,7 @@ from swarmpy.plan.canary import notes, status
 from swarmpy.plan.diagnostics.failures import log_task
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import is_stopped
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def canary_status(state: ClusterState, service: Service) -> dict[str, Any] | None:

@@ -17,7 +17,7 @@ from swarmpy.model.specs import VNI_OPTION, IPAMConfig
 from swarmpy.plan.allocator import addresses, pools
 from swarmpy.plan.network import tables
 from swarmpy.ports import Diagnosis
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def network(item: Network, containers: Mapping[str, Any], *, with_containers: bool = True) -> Json:

@@ -25,16 +25,16 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.system import with_version_check
-from swarmpy.api.routes import HandlersFactory, Request, Route, Router
+from swarmpy.api.router import HandlersFactory, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
-from swarmpy.api.users.handlers import UsersApi
-from swarmpy.api.users.settings import Backend, ListenerSettings
-from swarmpy.api.users.supervisor import ListenerSupervisor
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.notifications.port import Messenger
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.users.api.handlers import UsersApi
+from swarmpy.features.users.api.settings import Backend, ListenerSettings
+from swarmpy.features.users.api.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
-from swarmpy.ports.images import ImagePorts
-from swarmpy.ports.notifications import Messenger
-from swarmpy.ports.restic import Restic
 
 log = logging.getLogger("swarmpy.api")
 

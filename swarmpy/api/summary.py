@@ -11,6 +11,7 @@ from typing import Any
 
 from swarmpy.api.render import Json
 from swarmpy.api.render_canary import canary_status
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
@@ -22,9 +23,8 @@ from swarmpy.plan.problems.model import Facts, Problem, Status
 from swarmpy.plan.problems.nodes import fault, manager_role, node_status
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.services import ServiceHealth, assess
-from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import ManagersView
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 TABLES = ("nodes", "services", "tasks", "networks", "secrets", "configs", "problems")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import socket
 
-    from swarmpy.tls_relay import TlsConnection
+    from swarmpy.client.tls_connection import TlsConnection
 
 MAX_LINE_BYTES, MAX_HEADERS = 1 << 16, 100
 READ_BYTES = 1 << 16

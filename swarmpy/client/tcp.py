@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from swarmpy.client import contexts
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
 from swarmpy.client.http1 import Response, send_request
+from swarmpy.client.tls_connection import TlsConnection
 from swarmpy.model import user_tokens
-from swarmpy.tls_relay import TlsConnection
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -1,7 +1,7 @@
 """Service keys that the daemon applies where it can: names, the platform, a route's port and the start order.
 
-They travel beside the specs, because the cluster state decides about them (plan/stack/optional.py). Earlier
-versions ignored them whatever their value, so a value that cannot be applied is a warning.
+They travel beside the specs, because the cluster state decides about them. Earlier versions
+ignored them whatever their value, so a value that cannot be applied is a warning.
 """
 
 from __future__ import annotations

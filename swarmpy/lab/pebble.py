@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarmpy.features.routes import pki
 from swarmpy.lab.layout import REGISTRY, Lab
-from swarmpy.pki import routes as pki
 
 LIFETIME = 90 * 24 * 3600
 """Of the certificates that it issues, in seconds."""

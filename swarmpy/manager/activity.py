@@ -17,7 +17,7 @@ from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.ports.audit import log_audit
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 REFUSAL_LINES_PER_SOURCE = Rate(burst=5, per_second=1 / 60)
 REFUSAL_LINES = Rate(burst=30, per_second=1 / 6)

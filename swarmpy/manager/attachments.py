@@ -8,7 +8,7 @@ import msgspec
 
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
 from swarmpy.ports import Body, Peer, RemoteError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Submit = Callable[[AnyCommand], Awaitable[Result]]
 

@@ -14,7 +14,7 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.autoscale import planner
 from swarmpy.plan.autoscale.policy import policy_of
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 logger = logging.getLogger(__name__)

@@ -52,7 +52,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.audit import current_caller
 from swarmpy.ports.cluster import unused_read
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 T = TypeVar("T")
 

@@ -24,7 +24,7 @@ from swarmpy.model.network.diagnostics import NetworkSyncStatus, NodeReport
 from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import diagnostics
 from swarmpy.ports import Body, Diagnosis, Entropy, Peer, RemoteError, TransportError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from typing import Self, TypeVar
 from swarmpy.manager.store import Store
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.ports import Clock, Entropy
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream
 
 T = TypeVar("T")

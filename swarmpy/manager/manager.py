@@ -8,31 +8,34 @@ import copy
 import logging
 from collections.abc import Callable
 
+from swarmpy.features.disks.leader import DiskKeeper
+from swarmpy.features.images.manager.replica import ImageReplica
+from swarmpy.features.images.port import BlobStore
+from swarmpy.features.notifications.manager.parts import ManagerParts, NotifierPorts
+from swarmpy.features.notifications.manager.watch import Notifications
+from swarmpy.features.routes.leader.watch import issue_certificates
+from swarmpy.features.routes.port.acme import Acme
+from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
+from swarmpy.features.snapshots.leader.watch import take_snapshots
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.stacks.leader import ReleaseDriver
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscale import Autoscaler
 from swarmpy.manager.control import ManagerControl
 from swarmpy.manager.diagnostics import NetworkDiagnostics
-from swarmpy.manager.disks import DiskKeeper
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher, managers_of
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
-from swarmpy.manager.images import ImageReplica
 from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
-from swarmpy.manager.notifications.parts import ManagerParts, NotifierPorts
-from swarmpy.manager.notifications.watch import Notifications
-from swarmpy.manager.releases import ReleaseDriver
-from swarmpy.manager.routes.watch import issue_certificates
-from swarmpy.manager.snapshots.watch import take_snapshots
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.volumes.mover import VolumeMover
-from swarmpy.manager.volumes.restorer import VolumeRestorer
 from swarmpy.manager.volumes.surveyor import VolumeSurveyor
 from swarmpy.manager.writer import Writer
 from swarmpy.model import messages as m
@@ -55,11 +58,8 @@ from swarmpy.ports import (
     ReplicatedLog,
     RpcTransport,
 )
-from swarmpy.ports.acme import Acme
-from swarmpy.ports.images import BlobStore
 from swarmpy.ports.metrics import ManagerMetrics
-from swarmpy.ports.restic import Restic
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from swarmpy import __version__
 from swarmpy.model import codec
 from swarmpy.ports import SnapshotData, UnreadableEntryError
 from swarmpy.state.changes import Batch
+from swarmpy.state.cluster_state import ClusterState, apply
 from swarmpy.state.serialization import load, save
-from swarmpy.state.snapshot import ClusterState, apply
 
 NEWER_VERSION_HINT = f"it was written by a newer swarmpy than {__version__}; upgrade this node"
 

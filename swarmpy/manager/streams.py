@@ -21,7 +21,7 @@ from swarmpy.model.errors import FailedPrecondition, Unavailable, error_from_nam
 from swarmpy.model.ids import random_id
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.plan.features import STREAMS, VERSIONS, node_level
+from swarmpy.plan.levels import STREAMS, VERSIONS, node_level
 from swarmpy.ports import Body, Channel, Entropy, Peer, RemoteError, Stream, TransportError
 
 OPEN_TIMEOUT = 10.0

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.traffic import READ, Query, TaskTraffic, Totals, Traffic, Versions
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node, supports
 from swarmpy.streams.fan_out import ask_each
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs.base import SECOND
 from swarmpy.model.streams.usage import READ, Counters, Sample, Usage, UsageReply, UsageRequest
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import Exchange, OpenStream, open_call
 from swarmpy.streams.fan_out import ask_nodes
 

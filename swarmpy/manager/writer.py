@@ -33,7 +33,7 @@ from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Batch, Change, RequestRecord
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

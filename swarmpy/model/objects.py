@@ -1075,7 +1075,7 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     used_by: str = ""
     """The name of a service that uses it, or was the last to."""
     unused_since: int = 0
-    """When it was found to be of no more use (cluster time, ns), or 0; see plan/disks/needs.py."""
+    """When it was found to be of no more use (cluster time, ns), or 0; see features/disks/plan/needs.py."""
 
     @property
     def digest(self) -> str:
@@ -1176,7 +1176,7 @@ class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
     kind: Literal["service", "network"]
     name: str
     data: bytes
-    """The spec, compressed; see plan/releases/specs.py."""
+    """The spec, compressed; see features/stacks/plan/releases/specs.py."""
     auth: str = ""
     image: str = ""
     pushed_image: str = ""
@@ -1214,7 +1214,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     changed: tuple[str, ...] = ()
     """The names of the services that it created, updated or removed."""
     steps: bytes = b""
-    """The steps that remain, compressed; see plan/releases/steps.py."""
+    """The steps that remain, compressed; see features/stacks/plan/releases/steps.py."""
     applied: int = 0
     """The number of steps that are done."""
     applied_at: int = 0
@@ -1229,7 +1229,7 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     warnings: tuple[str, ...] = ()
     """The keys of a deployment's warnings; see model/warning_keys.py."""
     optional_keys: tuple[str, ...] = ()
-    """The IDs of a deployment's services and their optional Compose keys; see plan/stack/optional.py."""
+    """The IDs of a deployment's services and their optional Compose keys."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

@@ -19,7 +19,7 @@ from swarmpy.node.record import has_raft_log
 from swarmpy.pki.identity import NodeIdentity
 from swarmpy.pki.keyring import Keyring
 from swarmpy.ports import Disk, EndpointRequest, JoinResponse, NetworkError, RaftError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.manager.manager import Manager

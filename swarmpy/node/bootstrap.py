@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import settings as disks
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
@@ -26,12 +27,11 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
-from swarmpy.plan.disks import settings as disks
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage, isolation
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ def with_underlay(created: NewCluster, request: InitRequest, description: NodeDe
     """
     if request.underlay == UnderlaySpec():
         return created
-    from swarmpy.plan.tunnels.admission import new_settings
+    from swarmpy.features.wireguard.plan.admission import new_settings
 
     state = ClusterState(cluster=created.cluster).with_changes(
         [Put(Node(id=created.node_id, description=description))]

@@ -6,6 +6,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.notifications.port import Messenger
+from swarmpy.features.routes.port.acme import Acme
+from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder
@@ -24,15 +30,9 @@ from swarmpy.ports import (
     TaskMounts,
     Volumes,
 )
-from swarmpy.ports.acme import Acme
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
-from swarmpy.ports.disks import DiskPorts
 from swarmpy.ports.doctor import HostDoctor
-from swarmpy.ports.images import ImagePorts
-from swarmpy.ports.live_volumes import LiveVolumes
-from swarmpy.ports.notifications import Messenger
-from swarmpy.ports.restic import Restic
 from swarmpy.ports.task_access import TaskAccess
 
 

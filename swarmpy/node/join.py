@@ -12,7 +12,7 @@ from swarmpy.node import addresses, preflight
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.identity import NodeIdentity
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body, JoinRequest, RemoteError, TransportError
 
 FIND_LEADER_TIMEOUT = 60.0

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
-from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
+from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
@@ -35,7 +35,7 @@ from swarmpy.pki.keyring import Keyring
 from swarmpy.ports import Body, ControlPlane, RaftError, RaftRole, ReplicatedLog, RpcTransport, TransportError
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.state import serialization
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.manager.manager import Manager
@@ -378,8 +378,8 @@ class ClusterMember:
         )
 
     async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
+        from swarmpy.features.notifications.manager.parts import NotifierPorts
         from swarmpy.manager.manager import Manager
-        from swarmpy.manager.notifications.parts import NotifierPorts
 
         store = Store()
         store.watch(self._on_state_change)

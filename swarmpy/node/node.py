@@ -48,7 +48,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.cluster import ALREADY_MEMBER, LEAVE_LAST_MANAGER
 from swarmpy.ports.metrics import NodeMetrics
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -24,9 +24,9 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL
 from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.plan.cluster.restore import restore
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import EngineError, RemoteError, RestoreRequest, TransportError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PROBE_TIMEOUT = 3.0
 """Seconds within which a manager from the backup must respond to count as running."""

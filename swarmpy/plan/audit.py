@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
@@ -41,9 +42,8 @@ from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
 from swarmpy.plan.diagnostics.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _AVAILABILITY_PHRASES = {"drain": "node drained", "pause": "node paused", "active": "node activated"}
 _UPDATE_PHRASES = {

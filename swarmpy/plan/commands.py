@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from swarmpy.plan.admission import certificates, grants, snapshots, users
+from swarmpy.features.notifications.plan import admission as notifications
+from swarmpy.features.routes.plan import certificate_admission
+from swarmpy.features.snapshots.plan import admission
+from swarmpy.features.stacks.plan.releases import admission as releases
+from swarmpy.features.users.plan import admission as users
+from swarmpy.features.users.plan import grants
+from swarmpy.features.wireguard.plan import commands as tunnels
 from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.declaration import CommandTable
-from swarmpy.plan.notifications import admission as notifications
-from swarmpy.plan.releases import admission as releases
-from swarmpy.plan.tunnels import commands as tunnels
 
 COMMANDS = CommandTable(
     CORE,
-    certificates.COMMANDS,
+    certificate_admission.COMMANDS,
     grants.COMMANDS,
     notifications.COMMANDS,
     releases.COMMANDS,
-    snapshots.COMMANDS,
+    admission.COMMANDS,
     tunnels.COMMANDS,
     users.COMMANDS,
 )

@@ -22,11 +22,11 @@ from swarmpy.model.images import (
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Image, Service, Task, Variant
 from swarmpy.model.specs import service_view
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.moves import with_working_spec
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.mounts import tasks_using
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _IMAGE_ID = re.compile(r"(?:sha256:)?([0-9a-f]{12,64})(?::latest)?(?:@sha256:\1[0-9a-f]*)?")
 """An ID as `image ls` prints it. Clients take it for a name, so they add a tag and pin it."""
@@ -111,7 +111,7 @@ def push_warnings(state: ClusterState, name: str, image: Image, pushed: Collecti
 def knows_platforms(state: ClusterState) -> bool:
     """Return whether every manager's version has multi-platform images and places `platforms.ARM32`."""
     try:
-        features.require(state, [features.PLATFORMS])
+        levels.require(state, [levels.PLATFORMS])
     except FailedPrecondition:
         return False
     return True

@@ -21,7 +21,7 @@ from swarmpy.ports.engine import LogQuery
 from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.ports.streams import Stream
 from swarmpy.ports.transport import Body
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ALREADY_MEMBER = (
     'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join another one.'

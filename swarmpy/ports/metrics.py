@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.ports.log import RaftStatus
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 DURATION_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of the histogram buckets, in seconds."""

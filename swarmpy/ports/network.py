@@ -12,6 +12,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from swarmpy.features.routes.port.proxy import ProxyHost
+from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.network.dataplane import (
     DnsAnswer,
     DnsQuery,
@@ -26,8 +28,6 @@ from swarmpy.model.network.dataplane import (
     SandboxTable,
     VethPort,
 )
-from swarmpy.ports.routes import ProxyHost
-from swarmpy.ports.tunnels import Tunnels
 
 
 class NetworkError(Exception):

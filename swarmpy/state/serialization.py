@@ -19,8 +19,8 @@ from swarmpy.model import codec
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Cluster
 from swarmpy.state.changes import RequestRecord
+from swarmpy.state.cluster_state import ClusterState, build_indexes
 from swarmpy.state.request_cache import RequestCache
-from swarmpy.state.snapshot import ClusterState, build_indexes
 from swarmpy.state.table import Table
 
 MAX_CHUNK_OBJECTS = 500

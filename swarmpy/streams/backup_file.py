@@ -14,9 +14,9 @@ from swarmpy import __version__
 from swarmpy.model import codec
 from swarmpy.pki import backup
 from swarmpy.pki.backup import BackupError, Data
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state import serialization
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_BYTES = 1 << 30
 _LENGTH = struct.Struct(">I")

@@ -9,7 +9,7 @@ from typing import Any, Generic, NamedTuple
 
 from swarmpy.model.calls import NodeCall, Q, R
 from swarmpy.model.objects import Node
-from swarmpy.plan.features import node_level
+from swarmpy.plan.levels import node_level
 from swarmpy.ports import Body, Channel, Stream, StreamHandler
 
 OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]

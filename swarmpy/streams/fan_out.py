@@ -10,7 +10,7 @@ import msgspec
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node, Task
 from swarmpy.ports import RemoteError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_ERROR_LENGTH = 500
 """Characters of a node's error message that are kept."""

@@ -15,10 +15,10 @@ from swarmpy.model.commands import AnyCommand, HoldVolume, ReleaseVolume, Result
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_quiesced
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ class Lease:
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
         """Keep the volumes' tasks stopped for the block, which begins once they have. Raises ClusterError."""
-        features.require(await self._control.read_state(), [features.VOLUMES])
+        levels.require(await self._control.read_state(), [levels.VOLUMES])
         try:
             await self._submit(renew=False)
             renewal = asyncio.create_task(self._keep_renewing(), name="volume-lease")

@@ -14,6 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from swarmpy.features.images import streams as transfer
 from swarmpy.model.commands import ReleaseVolume
 from swarmpy.model.errors import (
     AlreadyExists,
@@ -26,14 +27,13 @@ from swarmpy.model.errors import (
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import MovePhase, Node, VolumeMove
 from swarmpy.model.streams import volumes as vs
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
 from swarmpy.plan.images import successors
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
-from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams import image_transfer as transfer
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call, supports
 from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Control, Lease
@@ -130,7 +130,7 @@ class Move:
     async def _prepare_images(self, names: tuple[str, ...], source: Node, target: Node) -> None:
         """Have the target get the images of the tasks that the move will stop. An older one cannot."""
         state = await self._control.read_state()
-        if not supports(target, transfer.PREPARE) or not features.is_available(state, features.IMAGE_COPIES):
+        if not supports(target, transfer.PREPARE) or not levels.is_available(state, levels.IMAGE_COPIES):
             return
         tasks = (task for name in names for task in successors(state, name, source.id))
         for key, task in {image_copy_key(one.service_id, one.template): one for one in tasks}.items():

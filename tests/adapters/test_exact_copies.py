@@ -8,11 +8,11 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from swarmpy.adapters.restic import exact, extras, process
-from swarmpy.adapters.snapshots import mirror
 from swarmpy.adapters.volumes import files
+from swarmpy.features.snapshots.adapter.live_volumes import mirror
+from swarmpy.features.snapshots.adapter.restic import exact, extras, process
+from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.streams.volumes import Pass
-from swarmpy.ports.restic import ResticError
 from tests.adapters.test_restic import OURS, repository, restic  # noqa: F401  fixtures
 from tests.adapters.test_volume_files import CAP_NET_BIND_SERVICE
 from tests.adapters.test_volume_rsync import ACL, Copy

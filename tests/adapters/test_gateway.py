@@ -11,13 +11,13 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.restic import make_restic, process, rclone, session
+from swarmpy.features.snapshots.adapter.restic import make_restic, process, rclone, session
+from swarmpy.features.snapshots.port.gateway import Grant
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.snapshots.streams.repository import write_file
+from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import TAG, volume_directory, within
-from swarmpy.ports.gateway import Grant
-from swarmpy.ports.restic import ResticError
-from swarmpy.streams.snapshot_repository import write_file
-from swarmpy.streams.volume_repositories import VolumeRepositories
 from tests import restic_servers as servers
 from tests.adapters.test_restic import KINDS, SERVERS
 

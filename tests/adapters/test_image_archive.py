@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.adapters.images import overlay2
-from swarmpy.adapters.images import store as stores
-from swarmpy.adapters.images.archive import pack, unpack, unpack_platforms
-from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.features.images.adapter import overlay2
+from swarmpy.features.images.adapter import store as stores
+from swarmpy.features.images.adapter.archive import pack, unpack, unpack_platforms
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.streams import CorruptBlobError, read_blob
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import engine_tag
-from swarmpy.streams.image_transfer import CorruptBlobError, read_blob
 
 LAYERS = (b"base" * 200_000, gzip.compress(b"top", mtime=0))
 
@@ -114,7 +114,7 @@ async def test_layers_that_the_store_has_are_not_written_again(
     image = unpack(io.BytesIO(export()), store)
     packed = b"".join([data async for data in pack(image, image.blobs[:3], partial(read_blob, store))])
     sizes: list[int] = []
-    monkeypatch.setattr("swarmpy.adapters.images.archive.MAX_CONFIG_BYTES", 10_000)
+    monkeypatch.setattr("swarmpy.features.images.adapter.archive.MAX_CONFIG_BYTES", 10_000)
     monkeypatch.setattr(store, "check_space", sizes.append)
     assert unpack(io.BytesIO(packed), store) == image
     assert max(sizes) < len(LAYERS[0])

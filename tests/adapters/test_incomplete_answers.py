@@ -7,10 +7,10 @@ import pytest
 from aiohttp import web
 
 from swarmpy.adapters.docker.engine import DockerEngine
-from swarmpy.adapters.docker.storage import DockerStorage
 from swarmpy.adapters.volumes import EngineVolumes, files
+from swarmpy.features.disks.adapter.storage import DockerStorage
+from swarmpy.features.disks.plan.ledger import EngineImage
 from swarmpy.model.streams.volumes import Pass
-from swarmpy.plan.disks.ledger import EngineImage
 from swarmpy.ports import EngineError, VolumeError
 from tests.adapters.test_volume_rsync import Copy
 

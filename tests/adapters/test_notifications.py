@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import requests
 
-from swarmpy.adapters.notifications import child
-from swarmpy.adapters.notifications.messenger import CHILD, AppriseMessenger
+from swarmpy.features.notifications.adapter import child
+from swarmpy.features.notifications.adapter.messenger import CHILD, AppriseMessenger
+from swarmpy.features.notifications.plan.messages import MAX_BODY, MAX_TITLE, plain
+from swarmpy.features.notifications.port import NotificationError
 from swarmpy.model.objects import Notification
-from swarmpy.plan.notifications.messages import MAX_BODY, MAX_TITLE, plain
-from swarmpy.ports.notifications import NotificationError
 from swarmpy.sim.fakes.notifications import SimMessenger
 from tests.webhook import TOKEN, Webhook, serving
 

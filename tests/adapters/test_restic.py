@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.restic import commands, make_restic, process
-from swarmpy.api.volumes.restores import find_manifest
+from swarmpy.features.snapshots.adapter.restic import commands, make_restic, process
+from swarmpy.features.snapshots.api.volume_restores import find_manifest
+from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError
+from swarmpy.features.snapshots.streams.repository import write_file, write_manifest
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.snapshots import TAG, Manifest
 from swarmpy.model.specs import SECOND
-from swarmpy.ports.restic import IncompleteListingError, ResticError
-from swarmpy.streams.snapshot_repository import write_file, write_manifest
 from tests import restic_servers as servers
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]

@@ -1,6 +1,6 @@
 """The totals of the proxy's counters. tests/contracts/test_routes.py covers restarts."""
 
-from swarmpy.adapters.routes.counters import RequestTotals
+from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from tests.traffic import counts
 
 

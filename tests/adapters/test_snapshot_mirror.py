@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.adapters.snapshots import mirror
+from swarmpy.features.snapshots.adapter.live_volumes import mirror
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarmpy.features.images import streams as images
 from swarmpy.model.calls import DONE, Done, Empty, NodeCall
 from swarmpy.model.streams import snapshots, traffic, volumes
-from swarmpy.streams import image_transfer as images
 from swarmpy.streams.calls import call_node, open_call
 
 HASTY = NodeCall("hasty", Empty, Done, level=1, timeout=0.0)

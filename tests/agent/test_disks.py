@@ -11,17 +11,17 @@ import pytest
 
 from swarmpy.adapters.clock import SystemClock
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.agent.disks.cleanup import DiskStreams
-from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.local_state import LocalState
-from swarmpy.agent.tasks.log_rotation import LogRotation
+from swarmpy.features.disks import streams as disks
+from swarmpy.features.disks.agent.cleanup import DiskStreams
+from swarmpy.features.disks.agent.log_rotation import LogRotation
+from swarmpy.features.disks.agent.monitor import DiskMonitor
+from swarmpy.features.disks.plan.ledger import EngineImage
+from swarmpy.features.disks.port import DiskPorts
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
-from swarmpy.plan.disks.ledger import EngineImage
 from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError, ObservedContainer
-from swarmpy.ports.disks import DiskPorts
-from swarmpy.streams import disks
 from tests.node.test_image_fetch import End
 from tests.plan.harness import make_node
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.agent.routes import RouteProxy
+from swarmpy.features.routes.agent.proxy import RouteProxy
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.routes import Certificates
 from swarmpy.sim.fakes.routes import SimProxy

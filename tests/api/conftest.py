@@ -13,9 +13,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from swarmpy.adapters.notifications.messenger import AppriseMessenger
 from swarmpy.api.server import ApiServer
-from swarmpy.api.users.settings import ListenerSettings
+from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
+from swarmpy.features.users.api.settings import ListenerSettings
 from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
 

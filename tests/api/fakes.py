@@ -46,7 +46,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.audit import current_caller
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.leader import admit
 
 START = 1_700_000_000_123_456_000

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy import compose
-from swarmpy.cli.commands.images import build, own_engine
-from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.features.images.cli import build, own_engine
+from swarmpy.features.stacks.cli import built_images
 from tests.api.test_truthful_commands import deploy
 
 __all__ = ["deploy"]  # a fixture

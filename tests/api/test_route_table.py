@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from tests.api.conftest import Rig
 from tests.conventions import ROOT
 

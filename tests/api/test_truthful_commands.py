@@ -7,7 +7,7 @@ from asyncio.subprocess import PIPE
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put
 from tests.api.test_releases import finish, stack
 

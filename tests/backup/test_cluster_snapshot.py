@@ -8,19 +8,19 @@ import tarfile
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.images.archive import unpack
-from swarmpy.adapters.images.store import FileBlobStore
-from swarmpy.adapters.restic import make_restic
-from swarmpy.api.volumes.restores import find_manifest
+from swarmpy.features.images.adapter.archive import unpack
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.api.volume_restores import find_manifest
+from swarmpy.features.snapshots.streams.cluster import load_images, load_state, save_cluster
+from swarmpy.features.snapshots.streams.repository import write_manifest
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.objects import Cluster, ReleaseSpec
 from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, host_of, tags_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.images import blob_sizes
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.cluster_snapshot import load_images, load_state, save_cluster
-from swarmpy.streams.snapshot_repository import write_manifest
+from swarmpy.state.cluster_state import ClusterState
 from tests.adapters.test_image_archive import export
 from tests.restic_servers import path_repository
 

@@ -14,9 +14,9 @@ from swarmpy.api.backup_file import Manifest
 from swarmpy.model.objects import Cluster
 from swarmpy.pki import backup
 from swarmpy.pki.backup import CHUNK_BYTES, BackupError, Cost
-from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.state import invariants
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.sim.checkers import invariants
+from swarmpy.state.cluster_state import ClusterState
 
 SAMPLE = Path(__file__).with_name("0.2.0.backup")
 """Written by version 0.2.0 from a simulated cluster. Every later version must open it: never regenerate it."""

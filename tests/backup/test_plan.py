@@ -13,12 +13,12 @@ from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster.restore import DEFAULT_GRACE, restore
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.nodes import liveness
-from swarmpy.state import invariants
+from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.backup.test_format import PASSPHRASE, SAMPLE
 
 MANAGER = JoinNode(

@@ -8,17 +8,17 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.images.store import FileBlobStore
-from swarmpy.adapters.restic import make_restic
-from swarmpy.cli.commands.backup import snapshots
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.cli import restore
+from swarmpy.features.snapshots.streams.cluster import save_cluster
+from swarmpy.features.snapshots.streams.repository import write_manifest
 from swarmpy.model.objects import Receiver
 from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume, host_of, tags_of
-from swarmpy.ports.images import ImagePorts
 from swarmpy.state.changes import Delete, Put
 from swarmpy.streams import backup_file
-from swarmpy.streams.cluster_snapshot import save_cluster
-from swarmpy.streams.snapshot_repository import write_manifest
 from tests.api.conftest import rig  # noqa: F401  fixtures
 from tests.backup.test_commands import api_fixture, run  # noqa: F401  fixtures
 from tests.backup.test_format import PASSPHRASE, SAMPLE
@@ -131,6 +131,4 @@ def test_a_volume_that_fits_no_node_is_an_error():
     waiting |= {"failed": False, "error": "no node can take volume data"}
     client = SimpleNamespace(get=lambda _: {"restores": [waiting]})
     with pytest.raises(CommandError, match="not all volumes"):
-        snapshots._follow_volumes(
-            client, {"snapshot": {"volumes": [waiting]}, "manager": {"grace_period": 0}}
-        )
+        restore._follow_volumes(client, {"snapshot": {"volumes": [waiting]}, "manager": {"grace_period": 0}})

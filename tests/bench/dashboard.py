@@ -21,10 +21,10 @@ from msgspec.structs import replace
 from playwright.async_api import Page
 
 from swarmpy.api.server import ApiServer
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service, TaskStatus
-from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Put
 from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal, make_node

@@ -24,7 +24,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Batch, Change, Delete, Put
-from swarmpy.state.snapshot import apply
+from swarmpy.state.cluster_state import apply
 from tests.bench.results import number
 from tests.bench.scheduler import START, make_state, service
 from tests.report import Report, add_write_option

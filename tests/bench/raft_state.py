@@ -22,7 +22,7 @@ from swarmpy.manager.writer import MAX_ENTRY_BYTES, take_fitting
 from swarmpy.model import codec
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Batch, Change, Put
-from swarmpy.state.snapshot import ClusterState, apply
+from swarmpy.state.cluster_state import ClusterState, apply
 from tests.bench.raft_members import NAMES, RaftCluster
 from tests.bench.results import OURS, Samples, table
 from tests.bench.scheduler import START, make_state

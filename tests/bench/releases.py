@@ -11,14 +11,14 @@ import hashlib
 import json
 import tracemalloc
 
+from swarmpy.features.stacks.plan import deploy as stacks
+from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.labels.releases import DEFAULT_LIMIT
 from swarmpy.model.objects import Release
-from swarmpy.plan import stack as stacks
-from swarmpy.plan.releases import steps
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
 from tests.plan.harness import START, make_cluster
 from tests.plan.leader import admit

@@ -13,8 +13,8 @@ import re
 import time
 
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.features.routes import pki
 from swarmpy.lab import nodes
-from swarmpy.pki import routes as pki
 from tests.bench import nginx
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab

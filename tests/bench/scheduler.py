@@ -33,7 +33,7 @@ from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Se
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Batch, Put
-from swarmpy.state.snapshot import ClusterState, apply
+from swarmpy.state.cluster_state import ClusterState, apply
 from swarmpy.state.table import changed_ids
 from tests.bench.results import OURS, Samples, pivot, table
 from tests.report import Report, add_write_option

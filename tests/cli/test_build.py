@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.cli.commands.images import build_plan
-from swarmpy.cli.commands.images.build import build_all, buildkit_reason, cli_arguments
-from swarmpy.cli.commands.images.classic_build import ADDED_DOCKERFILE, differences, pack_context
-from swarmpy.cli.commands.stack import built_images
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.compose.build import Build
+from swarmpy.features.images.cli import build_plan
+from swarmpy.features.images.cli.build import build_all, buildkit_reason, cli_arguments
+from swarmpy.features.images.cli.classic_build import ADDED_DOCKERFILE, differences, pack_context
+from swarmpy.features.stacks.cli import built_images
 from swarmpy.model.images import LABEL, PUSHED
 
 

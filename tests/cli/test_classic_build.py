@@ -20,10 +20,10 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.commands.images.build import build_all
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.compose.build import Build
+from swarmpy.features.images.cli.build import build_all
 
 SEEDS = int(os.environ.get("SWARMPY_DOCKERIGNORE_SEEDS", "30"))
 DIRECTORIES = ("secrets", "src", "log", "Log", "a.b", ".git", "é")

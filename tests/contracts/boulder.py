@@ -13,7 +13,7 @@ from aiohttp import web
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from swarmpy.pki import routes as pki
+from swarmpy.features.routes import pki
 
 TOKEN = "A" * 43
 CHALLENGES = ("dns-persist-01", "tls-alpn-01", "dns-account-01", "dns-01", "http-01")

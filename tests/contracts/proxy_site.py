@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.features.routes.plan.proxy import backend_name
 from swarmpy.model.labels.routes import Settings, parse
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig, Server
-from swarmpy.plan.routes.proxy import backend_name
 
 TASKS = {"t1": 8001, "t2": 8002, "t3": 8003}
 DEAD = "dead"

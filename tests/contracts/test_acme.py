@@ -18,14 +18,14 @@ import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from swarmpy.adapters.acme import AcmeClient
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.adapter.acme import AcmeClient
+from swarmpy.features.routes.port.acme import Acme, AcmeError, OrderStatus
 from swarmpy.lab.pebble import Pebble
 from swarmpy.lab.processes import wait_until
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
-from swarmpy.pki import routes as pki
-from swarmpy.ports.acme import Acme, AcmeError, OrderStatus
 from swarmpy.sim.fakes import acme as fake
 from tests.plugins.prerequisites import require
 

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.adapters.acme import AcmeClient, client
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.adapter.acme import AcmeClient, client
+from swarmpy.features.routes.leader import certificates as issuer
+from swarmpy.features.routes.plan import certificates, orders
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.manager.routes import certificates as issuer
 from swarmpy.model.commands import UpdateAcme
-from swarmpy.pki import routes as pki
-from swarmpy.plan.routes import certificates, orders
 from tests.contracts.boulder import Boulder
 from tests.contracts.test_acme import serve, server_identity, stop
 from tests.plan.routes.test_certificates import HOST, Routed

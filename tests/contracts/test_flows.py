@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from swarmpy.adapters.ipvs import fwmark_nftables
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables, mesh_rules
 from swarmpy.model.network.dataplane import HostBinding
@@ -48,7 +48,7 @@ async def test_mesh_keeps_half_closed_connection(case: str, monkeypatch: pytest.
             for space in (node.space, node.ingress, backend):
                 [flow] = flows(space, "CLOSE_WAIT")
                 assert int(flow[4]) > 1800, (space, flow)
-        assert run_in_netns(node.space, routes.read_sysctl, CLOSE_WAIT) == (
+        assert run_in_netns(node.space, ip_config.read_sysctl, CLOSE_WAIT) == (
             "3600" if case == "no policies" else "60"
         )
 
@@ -57,9 +57,9 @@ async def test_configured_timeout_is_kept() -> None:
     lab = Lab()
     try:
         assert await NftBalancer().probe()  # loads conntrack
-        run_in_netns(lab.hub, routes.write_sysctl, CLOSE_WAIT, "30")
+        run_in_netns(lab.hub, ip_config.write_sysctl, CLOSE_WAIT, "30")
         await NftBalancer().apply(lab.hub, SandboxTable(), None)
-        assert run_in_netns(lab.hub, routes.read_sysctl, CLOSE_WAIT) == "30"
+        assert run_in_netns(lab.hub, ip_config.read_sysctl, CLOSE_WAIT) == "30"
     finally:
         lab.close()
 
@@ -98,7 +98,9 @@ async def test_only_stale_flows_of_a_host_port_are_deleted(
             ip(f"-n {lab.name(space)} route add default via {inner}1")
         for name, space in (("host", host), ("old", old), ("new", new)):
             lab.server.listen(space, name, 53, family=socket.AF_INET6 if v6 else socket.AF_INET)
-        run_in_netns(host, routes.write_sysctl, "ipv6/conf/all/forwarding" if v6 else "ipv4/ip_forward", "1")
+        run_in_netns(
+            host, ip_config.write_sysctl, "ipv6/conf/all/forwarding" if v6 else "ipv4/ip_forward", "1"
+        )
         mesh = NftMesh(str, host)
 
         def publish(ports: str, number: int) -> None:

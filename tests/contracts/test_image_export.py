@@ -19,8 +19,8 @@ import docker
 import pytest
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.images.engine import DockerImages
-from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.features.images.adapter.engine import DockerImages
+from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.lab.engines import search_path
 from swarmpy.ports import EngineError
 from tests.contracts.dockerd import PrivateEngine

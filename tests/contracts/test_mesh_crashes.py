@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable
@@ -102,7 +102,7 @@ async def test_crash_at_every_step(lab: Lab, what: str, steps: int, then: str) -
             return
         for space in (node.space, node.ingress):
             for switch in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
-                run_in_netns(space, routes.write_sysctl, switch, "0")
+                run_in_netns(space, ip_config.write_sysctl, switch, "0")
 
     async def after() -> None:
         next_life = NftMesh(lambda _: node.ingress, node.space)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.netlink import Message, Netlink, attribute
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables, monitor
@@ -31,8 +31,8 @@ CHANGES = {
     "an IPv6 route": lambda name: ip(f"-n {name} route add fd09::/64 dev lo"),
     "a routing rule": lambda name: ip(f"-n {name} rule add fwmark 5 lookup 5"),
     "an IPv6 routing rule": lambda name: ip(f"-n {name} -6 rule add fwmark 5 lookup 5"),
-    "rp_filter": lambda _: routes.write_sysctl("ipv4/conf/lo/rp_filter", "2"),
-    "forwarding": lambda _: routes.write_sysctl("ipv4/ip_forward", "1"),
+    "rp_filter": lambda _: ip_config.write_sysctl("ipv4/conf/lo/rp_filter", "2"),
+    "forwarding": lambda _: ip_config.write_sysctl("ipv4/ip_forward", "1"),
 }
 
 

@@ -10,8 +10,8 @@ import time
 import aiohttp
 import pytest
 
-from swarmpy.adapters.routes import runtime
-from swarmpy.adapters.routes.config import WORKER_SOCKET
+from swarmpy.features.routes.adapter.proxy import runtime
+from swarmpy.features.routes.adapter.proxy.config import WORKER_SOCKET
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
 from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, self_signed
@@ -163,8 +163,8 @@ async def test_a_request_whose_client_has_left_is_not_passed_on(site, version):
 @root
 @pytest.mark.slow
 async def test_one_route_cannot_take_all_places_for_held_requests(site, monkeypatch):
-    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_HELD_PER_ROUTE", 10)
-    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_HELD", 15)
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_HELD_PER_ROUTE", 10)
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_HELD", 15)
     await site.apply({f"{A};b.test,tls=off": ""})
     async with site.client() as client:
 
@@ -183,7 +183,7 @@ async def test_one_route_cannot_take_all_places_for_held_requests(site, monkeypa
 
 @root
 async def test_without_lua_routes_are_served_but_nothing_is_held(site, monkeypatch):
-    monkeypatch.setattr("swarmpy.adapters.routes.syntax._HAS_LUA", "feature(MISSING)")
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.syntax._HAS_LUA", "feature(MISSING)")
     await site.apply({A: "t1", "b.test,tls=off": ""})
     assert [(await site.get(host)).status for host in ("a.test", "b.test")] == [200, 503]
 
@@ -251,7 +251,7 @@ async def test_a_post_is_not_repeated_however_fast_its_task_resets_the_connectio
 
 @root
 async def test_a_very_busy_node_does_not_repeat_a_get(site, monkeypatch):
-    monkeypatch.setattr("swarmpy.adapters.routes.config.MAX_REPEATABLE_RATE", -1)
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_REPEATABLE_RATE", -1)
     await site.apply({"a.test": "t1 t2"}, certificates())
     assert ((await site.curl("https://a.test/die")).status, site.fatal) == (502, ["GET"])
 

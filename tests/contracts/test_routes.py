@@ -13,11 +13,11 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from swarmpy.adapters.routes import runtime
-from swarmpy.adapters.routes.process import MasterProcess
-from swarmpy.adapters.routes.proxy import HAProxy
+from swarmpy.features.routes.adapter.proxy import runtime
+from swarmpy.features.routes.adapter.proxy.process import MasterProcess
+from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
+from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.routes import Certificates
-from swarmpy.ports.routes import ProxyError
 from swarmpy.sim.fakes.routes import SimProxy
 from tests import haproxies
 from tests.contracts.proxy_site import DEAD, Reply, Site, config, self_signed
@@ -319,7 +319,7 @@ async def test_a_refused_configuration_is_explained_and_the_last_one_keeps_servi
     await site.apply({A: "t1"})
     workers = await site.workers()
     with monkeypatch.context() as patch:
-        patch.setattr("swarmpy.adapters.routes.config._HANDOVER_RULES", (" nonsense",))
+        patch.setattr("swarmpy.features.routes.adapter.proxy.config._HANDOVER_RULES", (" nonsense",))
         for _ in range(2):
             with pytest.raises(ProxyError, match="unknown keyword 'nonsense'"):
                 await site.apply({A: "t1", "b.test": "t2"})

@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from swarmpy.adapters.clock import SystemClock, SystemEntropy
 from swarmpy.adapters.disk import FileDisk
+from swarmpy.adapters.linux.ip_config import write_sysctl
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.adapters.linux.routes import write_sysctl
 from swarmpy.adapters.nftables import libnftables
-from swarmpy.agent.network.tunnels import TunnelReconciler
+from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
+from swarmpy.features.wireguard.plan import admission, config
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, WireGuard
-from swarmpy.plan.tunnels import admission, config
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.contracts.netlab import ip
 from tests.contracts.tunnel_lab import TunnelLab
 from tests.plan.harness import make_cluster, make_node

@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftFirewall, libnftables
-from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
+from swarmpy.features.wireguard import pki as tunnel_keys
+from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
 from swarmpy.model.network.dataplane import IpsecKey, IpsecTable
 from swarmpy.model.network.tunnels import DEVICE, DevicePeer, Echo, TunnelConfig, TunnelTable, WireGuard
-from swarmpy.pki import tunnel_keys
 from swarmpy.ports import FirewallTable, NetworkError
 from tests.contracts.netlab import ip
 from tests.contracts.tunnel_lab import BACKEND, TunnelLab

@@ -11,10 +11,10 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from swarmpy.adapters.wireguard.backend import Backend
-from swarmpy.adapters.wireguard.kernel import KernelBackend
-from swarmpy.adapters.wireguard.tunnels import WireGuardTunnels
-from swarmpy.adapters.wireguard.userspace import UserspaceBackend
+from swarmpy.features.wireguard.adapter.backend import Backend
+from swarmpy.features.wireguard.adapter.kernel import KernelBackend
+from swarmpy.features.wireguard.adapter.tunnels import WireGuardTunnels
+from swarmpy.features.wireguard.adapter.userspace import UserspaceBackend
 from swarmpy.model.network.tunnels import DEVICE
 from tests.contracts.netlab import Lab
 

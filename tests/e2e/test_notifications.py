@@ -8,9 +8,9 @@ import time
 import pytest
 
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.features.notifications.plan.timers import QUIET_TIME
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
-from swarmpy.plan.notifications.timers import QUIET_TIME
 from tests.e2e.cluster import Cluster, wait_until
 from tests.webhook import TOKEN, Webhook, serving
 

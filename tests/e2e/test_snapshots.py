@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.adapters.snapshots import freezer as freezer_script
+from swarmpy.features.snapshots.adapter.live_volumes import freezer as freezer_script
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
 from tests.e2e.cluster import wait_until

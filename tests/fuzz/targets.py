@@ -28,9 +28,6 @@ import msgpack
 import msgspec
 from hypothesis import strategies as st
 
-from swarmpy.adapters.images import overlay2
-from swarmpy.adapters.images.archive import unpack
-from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.adapters.linux.h2c_probe import Http2Exchange
 from swarmpy.adapters.linux.http_probe import Http1Exchange
 from swarmpy.adapters.nftables import conflicts
@@ -39,31 +36,20 @@ from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.frames import CorruptError, FrameWriter, read_frames
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.adapters.raft.storage.store import replay
-from swarmpy.adapters.restic import keys, rclone
-from swarmpy.adapters.routes import access_log as proxy_log
-from swarmpy.adapters.routes import config as proxy_files
-from swarmpy.adapters.routes import runtime as proxy_runtime
-from swarmpy.adapters.routes import servers as proxy_servers
-from swarmpy.adapters.routes import sessions as proxy_sessions
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
-from swarmpy.adapters.wireguard import userspace as wireguard_go
 from swarmpy.api import backup_file
 from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
 from swarmpy.api.context import parse_version
 from swarmpy.api.errors import HttpError
-from swarmpy.api.images.upload import BodyReader
 from swarmpy.api.proxy.passthrough import is_cluster_request, with_connection_close
 from swarmpy.api.resources.events import parse_time_filter
-from swarmpy.cli.commands.images import dockerignore
-from swarmpy.cli.commands.images.upload import read_export
 from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.task_access import archive as task_archive
 from swarmpy.cli.commands.task_access.copy import split_argument
 from swarmpy.cli.commands.task_access.port_forward import parse_ports
-from swarmpy.cli.commands.users.table import parse_lifetime
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
@@ -82,6 +68,23 @@ from swarmpy.compose import (
     shortforms,
 )
 from swarmpy.compose.context import Context
+from swarmpy.features.images.adapter import overlay2
+from swarmpy.features.images.adapter.archive import unpack
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.api.upload import BodyReader
+from swarmpy.features.images.cli import dockerignore
+from swarmpy.features.images.cli.upload import read_export
+from swarmpy.features.routes import pki as route_pki
+from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
+from swarmpy.features.routes.adapter.proxy import config as proxy_files
+from swarmpy.features.routes.adapter.proxy import runtime as proxy_runtime
+from swarmpy.features.routes.adapter.proxy import servers as proxy_servers
+from swarmpy.features.routes.adapter.proxy import sessions as proxy_sessions
+from swarmpy.features.routes.port.proxy import ProxyError
+from swarmpy.features.snapshots.adapter.restic import keys, rclone
+from swarmpy.features.snapshots.streams.cluster import unpack_blobs
+from swarmpy.features.users.cli.table import parse_lifetime
+from swarmpy.features.wireguard.adapter import userspace as wireguard_go
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
@@ -101,16 +104,13 @@ from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
-from swarmpy.pki import routes as route_pki
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template
 from swarmpy.ports import TransportError
-from swarmpy.ports.routes import ProxyError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
-from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.cluster_snapshot import unpack_blobs
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.web.logs import LogParser
 from tests.adapters.test_image_archive import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (

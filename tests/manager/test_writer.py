@@ -17,7 +17,7 @@ from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Se
 from swarmpy.plan.pipeline.reconcile import Planner, PlanSteps
 from swarmpy.ports import NotLeaderError
 from swarmpy.state.changes import Batch, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.manager.fakes import LocalLog
 
 SPEC = (

@@ -24,7 +24,7 @@ from swarmpy.plan.cluster import ca_rotation
 from swarmpy.ports import JoinRequest, LogQuery
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.faults.base import take_down
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.node.test_broken_log import ClusterHarness
 
 pytestmark = pytest.mark.slow

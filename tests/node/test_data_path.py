@@ -17,7 +17,7 @@ from swarmpy.ports import InitRequest, JoinRequest
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 DATA_PATH_ADDRESSES = {"m1": "eth0", "m2": "10.99.0.2", "w1": ""}
 """Each host's --data-path-addr."""

@@ -12,19 +12,19 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.images.archive import unpack
-from swarmpy.adapters.images.store import FileBlobStore
-from swarmpy.agent.tasks.pushed_images import ImageFetcher
-from swarmpy.manager.images import ImageReplica
+from swarmpy.features.images import streams as image_transfer
+from swarmpy.features.images.adapter.archive import unpack
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.agent.fetcher import ImageFetcher
+from swarmpy.features.images.manager.replica import ImageReplica
+from swarmpy.features.images.port import ImagePorts, ReadBlob
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.images import parse_config
 from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Body, EngineError, Peer
-from swarmpy.ports.images import ImagePorts, ReadBlob
 from swarmpy.state.changes import Put
-from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import LAYERS, export
 from tests.plan.test_images import Cluster
 

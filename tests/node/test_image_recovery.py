@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 
-from swarmpy.adapters.images.archive import unpack
-from swarmpy.adapters.images.store import FileBlobStore
-from swarmpy.agent.images import ImageStreams
-from swarmpy.manager.images import ImageReplica
+from swarmpy.features.images import streams as image_transfer
+from swarmpy.features.images.adapter.archive import unpack
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.agent.streams import ImageStreams
+from swarmpy.features.images.manager.replica import ImageReplica
+from swarmpy.features.images.port import ImagePorts, LocalImage
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body
-from swarmpy.ports.images import ImagePorts, LocalImage
-from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import export
 from tests.node.test_image_fetch import End
 from tests.plan.test_images import Cluster

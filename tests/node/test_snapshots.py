@@ -14,7 +14,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.snapshots import capture
+from swarmpy.features.snapshots.leader import capture
+from swarmpy.features.snapshots.plan import isolation, schedule, status, verification
+from swarmpy.features.snapshots.plan.problems import snapshot_problems
+from swarmpy.features.snapshots.port.live_volumes import Writer
+from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.model.commands import (
     ConfigureSnapshots,
     CreateService,
@@ -27,10 +31,6 @@ from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, process_name
 from swarmpy.model.streams.snapshots import Lock
-from swarmpy.plan.problems.snapshots import snapshot_problems
-from swarmpy.plan.snapshots import isolation, schedule, status, verification
-from swarmpy.ports.live_volumes import Writer
-from swarmpy.ports.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes

@@ -7,13 +7,13 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.volumes.restores import run_request
+from swarmpy.features.snapshots.api.volume_restores import run_request
+from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.commands import CancelRestore, ConfigureSnapshots
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition
 from swarmpy.model.objects import Repository, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.volumes import sources
-from swarmpy.ports.restic import ResticError
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.gateway import SimGateway
 from tests.node.test_volumes import NAMES, Database

@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 
-from swarmpy.pki import routes as pki
+from swarmpy.features.routes import pki
 from swarmpy.pki.errors import CertificateError
 
 HOST = "shop.example.test"

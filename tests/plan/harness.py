@@ -20,7 +20,7 @@ from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SECOND = 1_000_000_000
 GIB = 1 << 30

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from swarmpy.api.resources.events import diff_events
+from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from swarmpy.model.labels import autoscale
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.usage import Counters, Sample, Usage
-from swarmpy.plan import stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.autoscale import planner
 from swarmpy.plan.autoscale.policy import policy_of

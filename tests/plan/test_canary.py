@@ -22,7 +22,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.volumes import survey
-from swarmpy.state import invariants
+from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.plan.leader import admit, describe_command
 from tests.plan.stack.harness import file, node, service

@@ -10,12 +10,12 @@ import pytest
 
 from swarmpy.api import render
 from swarmpy.api.resources.events import diff_events
+from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import AnyCommand, CreateService, RestartService, RunJob, UpdateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan import stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import describe_plan
 from swarmpy.plan.cron import clock
@@ -24,7 +24,7 @@ from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 GLOBAL: dict[str, Any] = {"GlobalJob": {}}

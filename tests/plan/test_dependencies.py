@@ -5,11 +5,11 @@ import json
 import pytest
 
 from swarmpy.api import render
+from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import autoscale, dependencies
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan import stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.explain import explain

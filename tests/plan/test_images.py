@@ -8,15 +8,16 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.images.plan.admission import checked_name
+from swarmpy.features.stacks.plan import deploy
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, engine_tag, id_in_tag, pushed_id
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Blob, Image
 from swarmpy.model.specs import ContainerSpec
-from swarmpy.plan import images, stack
+from swarmpy.plan import images
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.admission.images import checked_name
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 
@@ -171,10 +172,10 @@ def test_only_a_common_prefix_of_layers_is_reused(present: list[str], count: int
 
 
 def test_a_stack_is_refused_if_its_image_was_pruned_after_the_push() -> None:
-    def steps(image_id: str) -> list[stack.Step]:
+    def steps(image_id: str) -> list[deploy.Step]:
         container = {"Image": f"app:latest@sha256:{image_id}", "Labels": {LABEL: PUSHED}}
-        text = spec("s", template={"ContainerSpec": container}, Labels={stack.NAMESPACE_LABEL: "shop"})
-        return stack.plan(cluster.now, cluster.state, stack.Stack("shop", services=((text, ""),)), "seed")
+        text = spec("s", template={"ContainerSpec": container}, Labels={deploy.NAMESPACE_LABEL: "shop"})
+        return deploy.plan(cluster.now, cluster.state, deploy.Stack("shop", services=((text, ""),)), "seed")
 
     cluster = Cluster()
     cluster.push(A)
@@ -182,7 +183,7 @@ def test_a_stack_is_refused_if_its_image_was_pruned_after_the_push() -> None:
     cluster.push(B)
     assert [step.action for step in steps(A) + steps(B)] == ["keep", "update"]
     assert cluster.prune() == [A]
-    with pytest.raises(stack.StackError, match="was pruned"):
+    with pytest.raises(deploy.StackError, match="was pruned"):
         steps(B)
 
 

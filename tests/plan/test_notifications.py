@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from swarmpy.features.notifications.plan import alerts, messages
+from swarmpy.features.notifications.plan.timers import Timers
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
 from swarmpy.plan.commands import COMMANDS
-from swarmpy.plan.notifications import alerts, messages
-from swarmpy.plan.notifications.timers import Timers
 from swarmpy.plan.problems.model import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put

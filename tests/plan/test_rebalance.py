@@ -17,7 +17,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import planner
 from swarmpy.plan.rebalance.obstacles import tied_to_nodes
-from swarmpy.state import invariants
+from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.orchestrator.test_drainer import checked_planner, starting, wait

@@ -5,6 +5,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan import deploy as stack
+from swarmpy.features.stacks.plan.releases import execution, history, rollback, steps
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -12,8 +14,7 @@ from swarmpy.model.labels import ROUTES_LABEL, autoscale, dependencies
 from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
-from swarmpy.plan import images, stack
-from swarmpy.plan.releases import execution, history, rollback, steps
+from swarmpy.plan import images
 from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put

@@ -5,6 +5,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan.catalog import cluster_routes
+from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
@@ -19,8 +21,6 @@ from swarmpy.plan.agent.network.local_tables import desired_mesh
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import GAP_REQUEST_TIMEOUT, REQUEST_TIMEOUT, request_timeout
-from swarmpy.plan.routes.catalog import cluster_routes
-from swarmpy.plan.routes.proxy import proxy_config
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 

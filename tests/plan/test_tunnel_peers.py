@@ -7,10 +7,10 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.wireguard.plan import peers
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network.host_usage import HostAddress, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, Tunnel, TunnelReport
-from swarmpy.plan.tunnels import peers
 from tests.plan.harness import PlanHarness, make_node
 
 

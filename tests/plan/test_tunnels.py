@@ -10,21 +10,21 @@ from itertools import combinations, permutations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.wireguard.plan import config
+from swarmpy.features.wireguard.plan import endpoints as agent
+from swarmpy.features.wireguard.plan.problems import tunnel_problems
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.agent.network import tunnels as agent
 from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
 from swarmpy.plan.problems.model import Facts
-from swarmpy.plan.problems.tunnels import tunnel_problems
-from swarmpy.plan.tunnels import config
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.leader import describe_command

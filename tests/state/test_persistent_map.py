@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from swarmpy.model.objects import Node
 from swarmpy.state import persistent_map, table
 from swarmpy.state.changes import Delete, Put
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.persistent_map import PersistentMap, begin_edit, finish_edit
-from swarmpy.state.snapshot import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
 KEYS = st.sampled_from([f"k{number}" for number in range(40)])

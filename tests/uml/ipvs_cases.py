@@ -16,7 +16,7 @@ from swarmpy.adapters.ipvs import IpvsBalancer, diff, drain_ipvs, kernel
 from swarmpy.adapters.ipvs.diff import MARK, Command, CommandType
 from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.nftables.balancer_rules import IPVS_MARK_CHAIN, TABLE
@@ -132,7 +132,7 @@ def execute(*what: Command) -> None:
 def toggle_ipv6() -> None:
     """Toggle IPv6, as the Engine may do while it creates a container."""
     for value in ("1", "0"):
-        routes.write_sysctl("ipv6/conf/lo/disable_ipv6", value)
+        ip_config.write_sysctl("ipv6/conf/lo/disable_ipv6", value)
 
 
 TCP, UDP = diff.marks_of(VIP, 1)
@@ -143,7 +143,7 @@ DAMAGE = {
     "a server drained": lambda: execute(Command(CommandType.SET_SERVER, TCP, BACKENDS[0], 0)),
     "a server preferred": lambda: execute(Command(CommandType.SET_SERVER, UDP, BACKENDS[0], 7)),
     "a server added": lambda: execute(Command(CommandType.ADD_SERVER, UDP, "10.50.0.77", 1)),
-    "a setting": lambda: routes.write_sysctl("ipv4/vs/expire_nodest_conn", "0"),
+    "a setting": lambda: ip_config.write_sysctl("ipv4/vs/expire_nodest_conn", "0"),
     "the way": lambda: ip("rule", "del", "priority", "20001"),
     "the way of version 6": lambda: ip("-6", "rule", "del", "priority", "20001"),
     "where it goes": lambda: ip("route", "flush", "table", str(MARK)),
@@ -273,11 +273,11 @@ async def test_namespace_with_ipv6_disabled(balancer: IpvsBalancer, lab: Lab) ->
     wanted = table(*BACKENDS)
     space = lab.space("four")
     lab.plug(space, "eth0", "br0", "10.50.0.31/24")
-    run_in_netns(space, routes.write_sysctl, "ipv6/conf/all/disable_ipv6", "1")
+    run_in_netns(space, ip_config.write_sysctl, "ipv6/conf/all/disable_ipv6", "1")
     print_of = await balancer.apply(space, wanted, None)
     assert await balancer.observe(space) == print_of
     assert answers(space, VIP) == dict.fromkeys(BACKENDS, 2)
-    run_in_netns(space, routes.write_sysctl, "ipv6/conf/all/disable_ipv6", "0")
+    run_in_netns(space, ip_config.write_sysctl, "ipv6/conf/all/disable_ipv6", "0")
     assert await balancer.observe(space) != print_of
     assert await balancer.apply(space, wanted, wanted) == print_of == await balancer.observe(space)
     await balancer.clear(space)

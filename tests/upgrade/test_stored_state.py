@@ -13,7 +13,7 @@ from swarmpy.node import record
 from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.state.invariants import check
+from swarmpy.sim.checkers.invariants import check
 from swarmpy.streams import backup_file
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
 from tests.adapters.raft.one_member import wait_until_leader

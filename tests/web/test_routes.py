@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
+from swarmpy.features.routes.plan import certificates
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.commands import CreateInternalCA
 from swarmpy.model.objects import InternalCA, OrderFailure
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.network import initial_ingress
-from swarmpy.plan.routes import certificates
-from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.web.browser import go, region, row

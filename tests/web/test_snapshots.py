@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
+from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot
 from swarmpy.model.specs import SECOND
-from swarmpy.ports.restic import ResticError
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.web.browser import go, region, row
@@ -43,7 +43,7 @@ class Storage:
 @pytest.fixture
 def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
     made = Storage()
-    monkeypatch.setattr("swarmpy.api.snapshots.settings.restic_of", lambda _context: made)
+    monkeypatch.setattr("swarmpy.features.snapshots.api.settings.restic_of", lambda _context: made)
     return made
 
 

@@ -130,7 +130,7 @@ async def test_node_cards_show_real_usage(rig: Rig, page: Page, monkeypatch: pyt
     async def read_usage(*_: object) -> NodeUsage:
         return NodeUsage(cpu_percent=37, memory_used_bytes=1 << 30, memory_total_bytes=4 << 30, disks=disks)
 
-    monkeypatch.setattr("swarmpy.streams.disks.read_usage", read_usage)
+    monkeypatch.setattr("swarmpy.features.disks.streams.read_usage", read_usage)
     async with serve(rig) as url:
         await page.goto(url)
         await page.get_by_role("link", name="Nodes").first.click()

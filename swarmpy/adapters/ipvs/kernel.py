@@ -31,7 +31,7 @@ from swarmpy.adapters.ipvs.diff import (
     is_ipv6,
     is_managed,
 )
-from swarmpy.adapters.linux import conntrack, netlink, routes
+from swarmpy.adapters.linux import conntrack, ip_config, netlink
 from swarmpy.adapters.linux.netlink import (
     CREATE,
     EXCL,
@@ -205,13 +205,16 @@ def add_routing() -> None:
 def has_routing() -> bool:
     """Return whether all rules and routes exist. Toggling IPv6 off and on drops its routes."""
     return all(
-        _count_rules(family) == 1 and routes.has_local_default(MARK, family) for family in _enabled_families()
+        _count_rules(family) == 1 and ip_config.has_local_default(MARK, family)
+        for family in _enabled_families()
     )
 
 
 def has_any_routing() -> bool:
     """Return whether any of our rules or routes exists."""
-    return any(_count_rules(family) or routes.has_local_default(MARK, family) for family in routes.families())
+    return any(
+        _count_rules(family) or ip_config.has_local_default(MARK, family) for family in ip_config.families()
+    )
 
 
 def _enabled_families() -> list[int]:
@@ -220,7 +223,7 @@ def _enabled_families() -> list[int]:
     The Engine disables IPv6 in containers without an IPv6 network, and the kernel then rejects IPv6 routes.
     If IPv6 is enabled later, the next drift check leads to a repair.
     """
-    ipv6_disabled = routes.read_sysctl("ipv6/conf/lo/disable_ipv6") != "0"
+    ipv6_disabled = ip_config.read_sysctl("ipv6/conf/lo/disable_ipv6") != "0"
     return [socket.AF_INET] if ipv6_disabled else [socket.AF_INET, socket.AF_INET6]
 
 
@@ -228,7 +231,7 @@ def clear_routing() -> None:
     """Remove the rules and routes added by `add_routing`."""
     families = [
         socket.AF_INET,
-        *([socket.AF_INET6] if routes.read_sysctl("ipv6/conf/lo/disable_ipv6") else []),
+        *([socket.AF_INET6] if ip_config.read_sysctl("ipv6/conf/lo/disable_ipv6") else []),
     ]
     messages = [Message(_DELETE_RULE, 0, _rule_body(family)) for family in families]
     for family in families:
@@ -256,8 +259,8 @@ def configure() -> None:
     """Set the namespace's IPVS routing, sysctls and timeouts. Raises NetworkError."""
     add_routing()
     for setting, value in SYSCTLS.items():
-        if setting not in _OPTIONAL_SYSCTLS or routes.read_sysctl(f"ipv4/vs/{setting}"):
-            routes.write_sysctl(f"ipv4/vs/{setting}", value)
+        if setting not in _OPTIONAL_SYSCTLS or ip_config.read_sysctl(f"ipv4/vs/{setting}"):
+            ip_config.write_sysctl(f"ipv4/vs/{setting}", value)
     if read_timeouts() != TIMEOUTS:
         body = b"".join(u32(4 + number, value) for number, value in enumerate(TIMEOUTS))
         with Netlink(netlink.GENERIC) as nl:
@@ -268,7 +271,7 @@ def configure() -> None:
 def is_configured() -> bool:
     """Return whether the settings made by `configure` are intact."""
     for setting, value in SYSCTLS.items():
-        current = routes.read_sysctl(f"ipv4/vs/{setting}")
+        current = ip_config.read_sysctl(f"ipv4/vs/{setting}")
         if current != value and (current or setting not in _OPTIONAL_SYSCTLS):
             return False
     return read_timeouts() == TIMEOUTS and has_routing()

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.netlink import Message, Netlink, attributes, nested
 
 PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
@@ -49,8 +49,8 @@ def keep_half_closed() -> None:
     An entry that expires takes its address translation and its mark with it, and the late reply is lost.
     Raises NetworkError.
     """
-    if routes.read_sysctl(_CLOSE_WAIT_SYSCTL) == _KERNEL_CLOSE_WAIT:
-        routes.write_sysctl(_CLOSE_WAIT_SYSCTL, str(HALF_CLOSED_TIMEOUT))
+    if ip_config.read_sysctl(_CLOSE_WAIT_SYSCTL) == _KERNEL_CLOSE_WAIT:
+        ip_config.write_sysctl(_CLOSE_WAIT_SYSCTL, str(HALF_CLOSED_TIMEOUT))
 
 
 def delete_flows(predicate: Callable[[Flow], bool]) -> int:
@@ -58,7 +58,7 @@ def delete_flows(predicate: Callable[[Flow], bool]) -> int:
 
     TCP and SCTP connections that have seen a reply are never deleted. Raises NetworkError.
     """
-    if routes.read_sysctl("netfilter/nf_conntrack_count") == "0":
+    if ip_config.read_sysctl("netfilter/nf_conntrack_count") == "0":
         return 0  # a dump would scan the flows of all namespaces
     with Netlink(netlink.NETFILTER) as nl:
         deletions: list[Message] = []

@@ -18,7 +18,7 @@ from functools import cache
 from ipaddress import IPv6Address
 from pathlib import Path
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.network.tunnels import DEVICE
@@ -80,11 +80,11 @@ def read_network() -> tuple[list[HostAddress], list[HostRoute]]:
         except OSError:  # just removed, or a route with several next hops
             return ""
 
-    addresses = [HostAddress(name(item.link), item.address) for item in routes.addresses()]
+    addresses = [HostAddress(name(item.link), item.address) for item in ip_config.addresses()]
     subnets = [
         HostRoute(route.destination, name(route.link))
-        for family in routes.families()
-        for route in routes.routes(family)
+        for family in ip_config.families()
+        for route in ip_config.routes(family)
         if route.destination
     ]
     return (
@@ -94,7 +94,7 @@ def read_network() -> tuple[list[HostAddress], list[HostRoute]]:
 
 
 def _ephemeral_ports() -> range:
-    low, high = (routes.read_sysctl("ipv4/ip_local_port_range") or "32768 60999").split()
+    low, high = (ip_config.read_sysctl("ipv4/ip_local_port_range") or "32768 60999").split()
     return range(int(low), int(high) + 1)
 
 
@@ -102,7 +102,7 @@ def _dump_sockets() -> Iterator[_Socket]:
     """Yield the server sockets. A protocol whose diag module the kernel lacks has none."""
     with Netlink(netlink.SOCK_DIAG) as diag:
         for name, protocol, state in _QUERIES:
-            for family in routes.families():
+            for family in ip_config.families():
                 request = _DIAG_REQUEST.pack(family, protocol, 1 << state)
                 for reply in diag.dump(
                     _SOCK_DIAG_BY_FAMILY, request, ignore=(errno.ENOENT,), best_effort=True

@@ -6,7 +6,7 @@ import errno
 import socket
 from contextlib import suppress
 
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import ip_config
 
 SCOPE_GLOBAL = 0
 
@@ -50,7 +50,7 @@ def _family(address: str) -> socket.AddressFamily:
 def interfaces() -> list[tuple[str, str]]:
     """Return (interface, address) for each global unicast address."""
     found = []
-    for item in routes.addresses(SCOPE_GLOBAL):
+    for item in ip_config.addresses(SCOPE_GLOBAL):
         with suppress(OSError):  # the link was just removed
             found.append((socket.if_indextoname(item.link), item.address))
     return found

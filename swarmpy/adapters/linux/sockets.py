@@ -14,7 +14,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from swarmpy.adapters.linux import host_usage, http_probe, routes
+from swarmpy.adapters.linux import host_usage, http_probe, ip_config
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
 from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.ports import HostSocket
@@ -43,7 +43,7 @@ class ProcSockets:
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces` in this process's namespace."""
-        return await asyncio.to_thread(routes.interface_addresses, interfaces)
+        return await asyncio.to_thread(ip_config.interface_addresses, interfaces)
 
     async def host_sockets(self) -> list[HostSocket]:
         """Return other processes' server sockets in this process's namespace."""

@@ -6,7 +6,7 @@ import ipaddress
 import os
 from collections.abc import Collection
 
-from swarmpy.adapters.linux import conntrack, routes
+from swarmpy.adapters.linux import conntrack, ip_config
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.model.network import addressing
 from swarmpy.model.network.dataplane import HostBinding
@@ -22,11 +22,11 @@ def _container_addresses(sandbox: str) -> set[str]:
     """Read the addresses from the namespace: the Engine does not report the one on `docker_gwbridge`."""
     if not os.path.exists(sandbox):
         return set()
-    return {item.address for item in run_in_netns(sandbox, routes.addresses)}
+    return {item.address for item in run_in_netns(sandbox, ip_config.addresses)}
 
 
 def _delete(backends: dict[HostBinding, set[str]]) -> None:
-    local = {item.address for item in routes.addresses()}
+    local = {item.address for item in ip_config.addresses()}
     valid: dict[tuple[int, str, int], set[tuple[str, int]]] = {}
     for binding, addresses in backends.items():
         for target in _bound_addresses(binding.bind, local):
@@ -44,7 +44,7 @@ def _bound_addresses(bind: str, local: set[str]) -> Collection[str]:
     if not bind:
         return local
     if addressing.is_interface(bind):
-        return routes.interface_addresses([bind])[bind]
+        return ip_config.interface_addresses([bind])[bind]
     address = ipaddress.ip_address(bind)
     if address.is_unspecified:
         return {item for item in local if (":" in item) == (":" in bind)}

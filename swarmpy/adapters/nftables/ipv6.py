@@ -20,7 +20,7 @@ import socket
 import struct
 from contextlib import suppress
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import Netlink, attributes
 from swarmpy.adapters.nftables.mesh_rules import OUTER
@@ -45,19 +45,19 @@ def is_mesh_enabled() -> bool:
 
 def is_forwarding() -> bool:
     """Return whether IPv6 forwarding is enabled."""
-    return routes.read_sysctl(_FORWARDING) == "1"
+    return ip_config.read_sysctl(_FORWARDING) == "1"
 
 
 def enable_forwarding() -> None:
     """Enable IPv6 forwarding and add the return route to ::1. Raises NetworkError."""
     for name in _link_names((_global_links() | _ra_links()) - {_outer_index()}):
-        if [routes.read_sysctl(f"ipv6/conf/{name}/{item}") for item in ("accept_ra", "forwarding")] == [
+        if [ip_config.read_sysctl(f"ipv6/conf/{name}/{item}") for item in ("accept_ra", "forwarding")] == [
             "1",
             "0",
         ]:
-            routes.write_sysctl(f"ipv6/conf/{name}/accept_ra", "2")
-    routes.write_sysctl(f"ipv6/conf/{OUTER}/accept_ra", "0")
-    routes.write_sysctl(_FORWARDING, "1")
+            ip_config.write_sysctl(f"ipv6/conf/{name}/accept_ra", "2")
+    ip_config.write_sysctl(f"ipv6/conf/{OUTER}/accept_ra", "0")
+    ip_config.write_sysctl(_FORWARDING, "1")
     outer = _outer_index()
     if outer not in _loopback_route_links():
         with iproute("add the return route to ::1", ignore=(errno.EEXIST,)) as ip:
@@ -71,7 +71,7 @@ def disable_forwarding() -> None:
     Raises NetworkError.
     """
     if not any(map(_is_bridge, _global_links())):
-        routes.write_sysctl(_FORWARDING, "0")
+        ip_config.write_sysctl(_FORWARDING, "0")
 
 
 def environment() -> tuple[object, ...]:
@@ -79,13 +79,13 @@ def environment() -> tuple[object, ...]:
     outer = _outer_index()
     return (
         is_reachable(),
-        is_mesh_enabled() and (routes.read_sysctl(_FORWARDING), outer in _loopback_route_links()),
+        is_mesh_enabled() and (ip_config.read_sysctl(_FORWARDING), outer in _loopback_route_links()),
     )
 
 
 def _global_links() -> set[int]:
     """Return the indexes of links with an IPv6 address that is neither link-local nor loopback."""
-    found = ((address.link, ipaddress.ip_address(address.address)) for address in routes.addresses())
+    found = ((address.link, ipaddress.ip_address(address.address)) for address in ip_config.addresses())
     return {link for link, one in found
             if one.version == 6 and not one.is_link_local and not one.is_loopback}  # fmt: skip
 

@@ -12,7 +12,7 @@ import os
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 
-from swarmpy.adapters.linux import conntrack, routes
+from swarmpy.adapters.linux import conntrack, ip_config
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
 from swarmpy.adapters.nftables import (
     balancer_rules,
@@ -131,19 +131,19 @@ class NftMesh:
         self, netns_path: str, table: MeshTable, before: MeshTable | None, pair: VethPair, label: str
     ) -> None:
         address_v4 = next((address for address in table.addresses if ":" not in address), "")
-        bridge = routes.link_with_address(address_v4) if address_v4 else ""
+        bridge = ip_config.link_with_address(address_v4) if address_v4 else ""
         if not bridge:
             raise NetworkError(f"no link in the ingress network has the address {address_v4 or '(none)'} yet")
         for name in ("all", bridge, INNER):
-            routes.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
-        routes.write_sysctl("ipv4/ip_forward", "1")
+            ip_config.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
+        ip_config.write_sysctl("ipv4/ip_forward", "1")
         conntrack.keep_half_closed()
-        routes.set_default_route(pair.outer, INNER)
+        ip_config.set_default_route(pair.outer, INNER)
         # Replies from containers go to the host, even if the client's address is in the ingress subnet.
-        routes.set_egress_route(bridge, pair.outer, INNER)
+        ip_config.set_egress_route(bridge, pair.outer, INNER)
         if pair.inner6:
-            routes.write_sysctl("ipv6/conf/all/forwarding", "1")
-            routes.set_default_route(pair.outer6, INNER)
+            ip_config.write_sysctl("ipv6/conf/all/forwarding", "1")
+            ip_config.set_default_route(pair.outer6, INNER)
             for name in (bridge, INNER):
                 veth.add_link_local(name)
         current, env_digest = (
@@ -168,11 +168,11 @@ class NftMesh:
         self._fingerprints[netns_path] = fingerprint.write(NAME, MAPS, label, env_digest)
 
     def _apply_host(self, table: MeshTable, before: MeshTable | None, pair: VethPair, label: str) -> None:
-        routes.write_sysctl(f"ipv4/conf/{OUTER}/route_localnet", "1")
-        routes.write_sysctl(f"ipv4/conf/{OUTER}/rp_filter", "0")
-        routes.write_sysctl("ipv4/ip_forward", "1")
+        ip_config.write_sysctl(f"ipv4/conf/{OUTER}/route_localnet", "1")
+        ip_config.write_sysctl(f"ipv4/conf/{OUTER}/rp_filter", "0")
+        ip_config.write_sysctl("ipv4/ip_forward", "1")
         self._interfaces = mesh_rules.interfaces(table.hosts)
-        addresses = routes.interface_addresses(self._interfaces)
+        addresses = ip_config.interface_addresses(self._interfaces)
         hosts = mesh_rules.expand_interfaces(table.hosts, addresses)
         current = fingerprint.read(NAME, HOST_MAPS, self._fingerprints.get(self._host))
         # Forwarding is enabled only after the restricting rules are in place. That it was off is first
@@ -241,14 +241,14 @@ def _observe_host(
 ) -> tuple[str, str, bool]:
     """Return (ingress network ID, label of the host ruleset, whether our iptables rules are missing)."""
     network_id, current = veth.ingress_network_id(), fingerprint.read(NAME, HOST_MAPS, cached)
-    env_digest = _host_environment(routes.interface_addresses(interfaces))
+    env_digest = _host_environment(ip_config.interface_addresses(interfaces))
     label = current.label if current.label and current.env_digest == fingerprint.digest(env_digest) else ""
     return network_id, label, bool(label and veth.missing_accept_commands())
 
 
 def _unmonitored_intact() -> bool:
     """Check the state that has no change notifications: route_localnet and legacy iptables rules."""
-    return routes.read_sysctl(
+    return ip_config.read_sysctl(
         f"ipv4/conf/{OUTER}/route_localnet"
     ) == "1" and not veth.missing_accept_commands(legacy_only=True)
 
@@ -263,7 +263,7 @@ def _observe_ingress(cached: fingerprint.Fingerprint | None) -> str:
 
 
 def _host_environment(addresses: Mapping[str, tuple[str, ...]]) -> tuple[object, ...]:
-    return (mesh_rules.HOST_RULES_VERSION, _link_state(OUTER), *(routes.read_sysctl(path) for path in (
+    return (mesh_rules.HOST_RULES_VERSION, _link_state(OUTER), *(ip_config.read_sysctl(path) for path in (
         f"ipv4/conf/{OUTER}/route_localnet", f"ipv4/conf/{OUTER}/rp_filter", "ipv4/ip_forward")),
         *ipv6.environment(), *addresses.items())  # fmt: skip
 
@@ -275,9 +275,12 @@ def _ingress_environment() -> tuple[object, ...]:
     the kernel adds some time after the link is up. swarmpy sets the other links' link-local addresses.
     """
     defaults = [
-        route for family in routes.families() for route in routes.routes(family) if not route.destination
+        route
+        for family in ip_config.families()
+        for route in ip_config.routes(family)
+        if not route.destination
     ]
-    found = routes.addresses()
+    found = ip_config.addresses()
     addressed = {item.link for item in found if not item.address.startswith("fe80:")}
     names = [name for number, name in socket.if_nameindex() if number in addressed]
     inner = veth.link(INNER)
@@ -285,10 +288,10 @@ def _ingress_environment() -> tuple[object, ...]:
         item for item in found if inner and item.link == inner.number and item.address.startswith("fe80:")
     }
     addresses = sorted(item for item in found if item.link in addressed and item not in autoconfigured)
-    return (_link_state(INNER), defaults, [routes.has_egress_rule(name) for name in names], addresses,
-            routes.read_sysctl("ipv4/ip_forward"),
-            routes.read_sysctl("ipv6/conf/all/forwarding"),
-            [routes.read_sysctl(f"ipv4/conf/{name}/rp_filter") for name in ("all", *names)])  # fmt: skip
+    return (_link_state(INNER), defaults, [ip_config.has_egress_rule(name) for name in names], addresses,
+            ip_config.read_sysctl("ipv4/ip_forward"),
+            ip_config.read_sysctl("ipv6/conf/all/forwarding"),
+            [ip_config.read_sysctl(f"ipv4/conf/{name}/rp_filter") for name in ("all", *names)])  # fmt: skip
 
 
 def _link_state(name: str) -> tuple[object, ...]:
@@ -300,7 +303,7 @@ def _link_state(name: str) -> tuple[object, ...]:
         link,
         sorted(
             address
-            for address in routes.addresses()
+            for address in ip_config.addresses()
             if address.link == link.number and not address.address.startswith("fe80:")
         ),
     )
@@ -326,7 +329,7 @@ def _delete_host_flows(hosts: Iterable[HostPort], pair: VethPair) -> None:
     published = {
         (conntrack.PROTOCOL_NUMBERS.get(protocol, 0), port, address) for protocol, port, address in hosts
     }
-    local_addresses = {address.address for address in routes.addresses()}
+    local_addresses = {address.address for address in ip_config.addresses()}
 
     def is_stale(flow: conntrack.Flow) -> bool:
         in_mesh = flow.backend in {pair.inner, pair.inner6}

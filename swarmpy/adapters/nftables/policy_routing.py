@@ -22,7 +22,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.netlink import (
     CREATE,
     REPLACE,
@@ -72,7 +72,7 @@ def find_return_path(table: SandboxTable) -> ReturnPath | None:
     """
     if not table.returns or not table.ingress_address:
         return None
-    link = routes.link_with_address(table.ingress_address)
+    link = ip_config.link_with_address(table.ingress_address)
     if not link:
         raise NetworkError(
             f"no link has the ingress address {table.ingress_address} yet; if it was removed from a "
@@ -90,7 +90,7 @@ def find_return_path(table: SandboxTable) -> ReturnPath | None:
 def _addresses6(index: int) -> list[str]:
     return sorted(
         address.address
-        for address in routes.addresses()
+        for address in ip_config.addresses()
         if address.link == index
         and ":" in address.address
         and not ipaddress.ip_address(address.address).is_link_local
@@ -100,14 +100,14 @@ def _addresses6(index: int) -> list[str]:
 def _egress_address(ingress: int, family: int) -> str:
     """Return the address of the default route's link, ignoring routes over the `ingress` link."""
     defaults = sorted(
-        (route for route in routes.routes(family)
-         if route.table == routes.MAIN_TABLE and not route.destination and route.link != ingress),
+        (route for route in ip_config.routes(family)
+         if route.table == ip_config.MAIN_TABLE and not route.destination and route.link != ingress),
         key=lambda item: item.metric,
     )  # fmt: skip
     for default in defaults[:1]:
         if family == socket.AF_INET6:
             return next(iter(_addresses6(default.link)), "")
-        for address in routes.addresses():
+        for address in ip_config.addresses():
             if address.link == default.link and ":" not in address.address:
                 return address.address
     return ""
@@ -118,7 +118,7 @@ def apply_return_routes(table: SandboxTable, path: ReturnPath | None) -> tuple[o
 
     Raises NetworkError.
     """
-    current = {family: _read_routing(family) for family in routes.families()}
+    current = {family: _read_routing(family) for family in ip_config.families()}
     unchanged = True
     for family, (rules, hops) in current.items():
         desired_rules, desired_hops = _desired_routing(table, path, family)
@@ -127,7 +127,7 @@ def apply_return_routes(table: SandboxTable, path: ReturnPath | None) -> tuple[o
             unchanged = False
     if path:
         for name in ("all", path.link):
-            routes.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
+            ip_config.write_sysctl(f"ipv4/conf/{name}/rp_filter", "0")
     return _environment(list(current.values())) if unchanged else environment()
 
 
@@ -136,7 +136,7 @@ def _apply_diff(
 ) -> None:
     with Netlink(netlink.ROUTE) as nl:
         nl.execute(
-            _hop_messages(routes.NEW_ROUTE, CREATE | REPLACE, desired_hops - hops), "add return routes"
+            _hop_messages(ip_config.NEW_ROUTE, CREATE | REPLACE, desired_hops - hops), "add return routes"
         )
         nl.execute(
             _rule_messages(_NEW_RULE, CREATE, family, desired_rules - rules),
@@ -150,7 +150,7 @@ def _apply_diff(
         )
         replaced = {hop.table for hop in desired_hops}
         stale = {item for item in hops - desired_hops if item.table not in replaced}
-        nl.execute(_hop_messages(routes.DELETE_ROUTE, 0, stale), "remove return routes", ignore=_GONE)
+        nl.execute(_hop_messages(ip_config.DELETE_ROUTE, 0, stale), "remove return routes", ignore=_GONE)
 
 
 def _desired_routing(
@@ -174,7 +174,7 @@ def _desired_routing(
 
 def environment() -> tuple[object, ...]:
     """Return the current return routing state, for drift detection."""
-    return _environment([_read_routing(family) for family in routes.families()])
+    return _environment([_read_routing(family) for family in ip_config.families()])
 
 
 def _environment(routing: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[object, ...]:
@@ -192,13 +192,13 @@ def _environment(routing: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[objec
                 _egress_address(link, socket.AF_INET),
                 _addresses6(link),
                 _egress_address(link, socket.AF_INET6),
-                routes.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else "",
+                ip_config.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else "",
             )
         )
     return (
         [(sorted(rules), sorted(hops)) for rules, hops in routing],
         link_states,
-        routes.read_sysctl("ipv4/conf/all/rp_filter"),
+        ip_config.read_sysctl("ipv4/conf/all/rp_filter"),
     )
 
 
@@ -216,7 +216,7 @@ def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
             ):
                 rules.add(rule)
     hops = {_Hop(route.table, route.gateway, route.link, route.source)
-            for route in routes.routes(family) if route.table & MARK_MASK == MARK}  # fmt: skip
+            for route in ip_config.routes(family) if route.table & MARK_MASK == MARK}  # fmt: skip
     return rules, hops
 
 
@@ -233,7 +233,7 @@ def _rule_messages(kind: int, flags: int, family: int, rules: Iterable[_Rule]) -
 
 
 def _hop_messages(kind: int, flags: int, hops: Iterable[_Hop]) -> list[Message]:
-    return [Message(kind, flags, routes.route_body(*hop)) for hop in sorted(hops)]
+    return [Message(kind, flags, ip_config.route_body(*hop)) for hop in sorted(hops)]
 
 
 def _format_address(payload: bytes | None) -> str:

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from swarmpy.adapters.linux import netlink, routes
+from swarmpy.adapters.linux import ip_config, netlink
 from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import (
     CREATE,
@@ -132,7 +132,7 @@ def add_link_local(name: str) -> None:
     mac = bytes.fromhex(device.mac)
     raw = b"\xfe\x80" + bytes(6) + bytes([mac[0] ^ 2]) + mac[1:3] + b"\xff\xfe" + mac[3:]
     address = str(ipaddress.IPv6Address(raw))
-    if not any(item.link == device.number and item.address == address for item in routes.addresses()):
+    if not any(item.link == device.number and item.address == address for item in ip_config.addresses()):
         _bring_up(name, address)
 
 
@@ -168,7 +168,7 @@ def _ensure(network_id: str, netns_path: str) -> VethPair:
 
 
 def _existing_pair(index: int) -> VethPair | None:
-    for address in routes.addresses():
+    for address in ip_config.addresses():
         if address.link == index and address.prefix == 30:
             subnet = ipaddress.IPv4Network((address.address, 30), strict=False)
             outer, inner = (str(host) for host in subnet.hosts())
@@ -177,15 +177,15 @@ def _existing_pair(index: int) -> VethPair | None:
 
 
 def _inner_has_address(address: str) -> bool:
-    return routes.link_with_address(address) == INNER
+    return ip_config.link_with_address(address) == INNER
 
 
 def _used_subnets() -> list[ipaddress.IPv4Network]:
     """Return the IPv4 subnets covered by the namespace's addresses and routes."""
     covered = [ipaddress.IPv4Network((address.address, address.prefix), strict=False)
-               for address in routes.addresses() if ":" not in address.address]  # fmt: skip
+               for address in ip_config.addresses() if ":" not in address.address]  # fmt: skip
     return covered + [ipaddress.IPv4Network(route.destination, strict=False)
-                      for route in routes.routes() if route.destination]  # fmt: skip
+                      for route in ip_config.routes() if route.destination]  # fmt: skip
 
 
 def _pick_subnet(inner: Iterable[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
@@ -204,9 +204,9 @@ def _bring_up(name: str, address: str) -> None:
     index = socket.if_nametoindex(name)
     length, flags = (64, _NODAD) if ":" in address else (30, 0)
     if flags:
-        routes.write_sysctl(f"ipv6/conf/{name}/disable_ipv6", "0")
+        ip_config.write_sysctl(f"ipv6/conf/{name}/disable_ipv6", "0")
     current = link(name)
-    if current and current.up and routes.Address(index, address, length) in routes.addresses():
+    if current and current.up and ip_config.Address(index, address, length) in ip_config.addresses():
         return  # the usual case in a mesh update, and cheaper to check than to set again
     operation = f"configure {name} with address {address}"
     with iproute(operation, ignore=(errno.EEXIST,)) as ip:

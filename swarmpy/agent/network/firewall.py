@@ -6,10 +6,10 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.network.dataplane import FirewallTable, IpsecTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.ports import NetworkError, NetworkPorts
-from swarmpy.ports.routes import ProxyError
 
 logger = logging.getLogger(__name__)
 

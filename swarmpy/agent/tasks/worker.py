@@ -18,7 +18,6 @@ from msgspec.structs import asdict, replace
 from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.devices import DeviceGrants
-from swarmpy.agent.disks.monitor import DiskMonitor
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
@@ -26,8 +25,9 @@ from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
-from swarmpy.agent.tasks.pushed_images import ImageFetcher
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
+from swarmpy.features.disks.agent.monitor import DiskMonitor
+from swarmpy.features.images.agent.fetcher import ImageFetcher
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus

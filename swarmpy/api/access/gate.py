@@ -6,7 +6,7 @@ from aiohttp import web
 
 from swarmpy.api.context import ApiContext, Handler, restricted_user
 from swarmpy.api.errors import HttpError
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.ports.audit import current_caller, log_audit
 
@@ -17,7 +17,7 @@ def with_permissions(context: ApiContext, route: Route) -> Handler:
     async def authorized(request: web.Request) -> web.StreamResponse:
         if (user := restricted_user()) is None:
             return await route.handler(request)
-        from swarmpy.api.access.routes import authorize
+        from swarmpy.api.access.targets import authorize
 
         try:
             await authorize(context, request, route, user)

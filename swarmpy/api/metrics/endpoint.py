@@ -11,7 +11,7 @@ from aiohttp import web
 
 from swarmpy.api.context import restricted_user
 from swarmpy.api.errors import ClientErrorLogAdapter, log
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.objects import User
 from swarmpy.model.streams.traffic import Versions
 from swarmpy.plan.access.roles import READ

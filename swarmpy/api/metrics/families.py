@@ -20,17 +20,17 @@ from prometheus_client.registry import Collector
 
 from swarmpy import __version__
 from swarmpy.api.render import service_status
+from swarmpy.features.routes.plan import certificates
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, User
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, STATUS_CLASSES, Versions
 from swarmpy.plan.cron import runs
-from swarmpy.plan.routes import certificates
-from swarmpy.plan.stack import NAMESPACE_LABEL
 from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Samples = Iterable[tuple[Mapping[str, str], float]]
 """The labels and the value of each series."""
@@ -273,7 +273,7 @@ def _scheduled_jobs(state: ClusterState) -> Iterator[Metric]:
 def _snapshots(state: ClusterState) -> Iterator[Metric]:
     if state.cluster is None or state.cluster.snapshots is None:
         return
-    from swarmpy.plan.snapshots import status
+    from swarmpy.features.snapshots.plan import status
 
     now, complete = time.time_ns(), status.last_complete(state)
     last, check = status.latest(state), status.latest(state, verify=True)

@@ -24,7 +24,7 @@ from swarmpy.api.errors import HttpError, error_text
 from swarmpy.api.proxy import endpoints
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.access.roles import READ_VALUES

@@ -15,7 +15,7 @@ from aiohttp import web
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
-from swarmpy.api.routes import Request, Router
+from swarmpy.api.router import Request, Router
 from swarmpy.plan.agent.tasks.api_socket import LABEL, READ_ONLY
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"

@@ -19,7 +19,7 @@ from swarmpy.api.context import ApiContext, api_version, parse_version, shielded
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.api.volumes.operations import check_deletion
 from swarmpy.model.commands import ForgetVolume
 from swarmpy.model.errors import ClusterError
@@ -28,7 +28,7 @@ from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import EngineError, VolumeError, Volumes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

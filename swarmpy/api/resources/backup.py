@@ -15,7 +15,7 @@ from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET, SERVICE
 from swarmpy.model.lifecycle import NodeState
@@ -25,7 +25,7 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.cluster.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
 from swarmpy.state.changes import Delete
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import backup_file
 
 T = TypeVar("T")

@@ -11,14 +11,14 @@ from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.objects import Cluster, RootRotation
 from swarmpy.model.specs.base import UInt64
 from swarmpy.model.specs.defaults import CA_SECRET_FIELDS
 from swarmpy.pki import ca, roots, tokens
 from swarmpy.pki.errors import PkiError
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class RotationRequest(msgspec.Struct, frozen=True):

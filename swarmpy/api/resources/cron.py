@@ -7,7 +7,7 @@ from aiohttp import web
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import RunJob
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import JobRun, Task

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api.context import ApiContext
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 
 
 class DoctorApi:

@@ -24,7 +24,7 @@ from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, log
 from swarmpy.api.request import strict_flag
 from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import NODE, REGISTRY, SERVICE, VOLUME, Kind
 from swarmpy.model.objects import Network, Node, Object, Service, StoredFile
@@ -37,7 +37,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 Lines = AsyncGenerator[bytes, None]

@@ -13,7 +13,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -122,7 +122,7 @@ class ExtensionsApi:
         network_ids = (lookup.network(state, name).id,) if name else ()
         diagnosis = await control.diagnose(network_ids)
         if state.cluster and (settings := state.cluster.wireguard) and settings.active:
-            from swarmpy.api import peers
+            from swarmpy.features.wireguard.api import peers
 
             causes = await peers.findings(control, state, settings.port)
             findings = sorted([*causes, *diagnosis.findings], key=lambda one: KIND_ORDER[one.kind])
@@ -140,7 +140,7 @@ class ExtensionsApi:
                 "this cluster has no WireGuard peers: its underlay is plain. To test its paths, run "
                 "'swarmpy net doctor'; to switch, 'swarmpy swarm update --underlay wireguard'",
             )
-        from swarmpy.api import peers
+        from swarmpy.features.wireguard.api import peers
 
         return render.json_response(await peers.report(control, state, only))
 

@@ -13,7 +13,7 @@ from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.plan.access.roles import READ
 

@@ -23,7 +23,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.resources.local_networks import local_network_error
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK
@@ -35,7 +35,7 @@ from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_sto
 from swarmpy.plan.admission.network import create as create_network
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.plan.lookup import references
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Json = dict[str, Any]
 

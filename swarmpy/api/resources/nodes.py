@@ -10,7 +10,7 @@ from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
 from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys

@@ -10,7 +10,7 @@ from swarmpy.api import request as body
 from swarmpy.api.audit import UNAUDITED
 from swarmpy.api.context import ApiContext
 from swarmpy.api.render_canary import canary_status
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.access.roles import READ
@@ -25,7 +25,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress, count_finished_slots, has_exhausted_restarts
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):

@@ -11,14 +11,14 @@ from swarmpy.api import lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.api.volumes import image_volumes
 from swarmpy.model.objects import RebalanceMove
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.rebalance import planner
 from swarmpy.plan.rebalance.progress import is_running, move_states
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class _RebalanceBody(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):

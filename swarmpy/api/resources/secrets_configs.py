@@ -12,7 +12,7 @@ from swarmpy.api import filters, lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import plain_errors
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import CreateFile, RemoveFile, ReviseFile, UpdateFile
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import StoredFile

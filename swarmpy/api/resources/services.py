@@ -9,7 +9,7 @@ from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view

@@ -11,7 +11,7 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.plan.access.roles import READ
 from swarmpy.ports import ControlPlane

@@ -11,16 +11,16 @@ from swarmpy.api.audit import audit
 from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.ca import prepare_rotation, take_request
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
 from swarmpy.pki import ca, tokens
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.ports import InitRequest, JoinRequest
 from swarmpy.ports.cluster import ALREADY_MEMBER, LEAVE_LAST_MANAGER
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NOT_MEMBER = "This node is not part of a swarm"
 NOT_LOCKED = "swarm is not locked"
@@ -189,7 +189,7 @@ class SwarmApi:
         had_autolock = bool(cluster.active_unlock_key)
         needs_key = autolock and (rotate_key or not had_autolock)
         if needs_key:  # an older leader could not name the nodes to upgrade
-            features.require(state, [features.AUTOLOCK])
+            levels.require(state, [levels.AUTOLOCK])
         command = UpdateCluster(
             request_id=self._context.request_id(request),
             version=version,

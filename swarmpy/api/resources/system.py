@@ -11,7 +11,7 @@ from aiohttp import web
 from swarmpy.api.context import ApiContext, Handler, api_version, parse_version
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.plan.access.roles import READ
 
 MAX_API_VERSION = "1.54"

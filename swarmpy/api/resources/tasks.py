@@ -8,13 +8,13 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
 from swarmpy.api.context import ApiContext
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.lifecycle import STATE_BY_NAME
 from swarmpy.model.objects import Task
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.volumes.notes import left_behind
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _FILTERS = ("desired-state", "id", "label", "name", "node", "service", "runtime", "_up-to-date")
 

@@ -7,7 +7,7 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.traffic import Counts, Traffic, Versions
 from swarmpy.plan.access.roles import READ

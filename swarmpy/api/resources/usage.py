@@ -7,14 +7,14 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.model.errors import NotFound
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.streams.usage import Sample
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.lookup import references, task_targets
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class StatsApi:

@@ -16,7 +16,7 @@ from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.request import strict_flag
-from swarmpy.api.routes import Route, Target
+from swarmpy.api.router import Route, Target
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit, VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
@@ -28,7 +28,7 @@ from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.notes import describe_move
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 TAR = "application/x-tar"
 EVENTS = "application/x-ndjson"
@@ -175,7 +175,7 @@ class VolumesApi:
         state = await self._context.unfiltered_control().read_state()
         if state.cluster is None or state.cluster.snapshots is None:
             return {}
-        from swarmpy.api.snapshots.render import volumes
+        from swarmpy.features.snapshots.api.render import volumes
 
         hidden = {"error": ""} if restricted_user() else {}
         return {key: item | hidden for key, item in volumes(self._context.clock.now(), state).items()}

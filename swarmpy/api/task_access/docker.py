@@ -26,7 +26,7 @@ from swarmpy.api.proxy.containers import ContainerProxy
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.proxy.read_only import redact
 from swarmpy.api.resources.tasks import render_task
-from swarmpy.api.routes import Route, Target
+from swarmpy.api.router import Route, Target
 from swarmpy.api.task_access import refusals
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
 from swarmpy.model.errors import ClusterError, NotFound, Unavailable
@@ -34,7 +34,7 @@ from swarmpy.model.objects import Task
 from swarmpy.model.streams import task_access as ts
 from swarmpy.plan.access.roles import EXEC, LOGS, READ_VALUES
 from swarmpy.plan.lookup import task_targets
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_LOST_SESSIONS = 256
 _PATH_STAT = "X-Docker-Container-Path-Stat"

@@ -12,7 +12,7 @@ from swarmpy.api import render
 from swarmpy.api.audit import caller_of, skip_default_line
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.routes import Route, Target
+from swarmpy.api.router import Route, Target
 from swarmpy.api.task_access.docker import audit_access, reach
 from swarmpy.api.task_access.relay import RemoteTask, hijack, splice
 from swarmpy.model.errors import ClusterError

@@ -11,7 +11,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.volume_copy import find_volumes
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.streams.image_volumes import LIST, ImageVolumes, Request
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_nodes
 

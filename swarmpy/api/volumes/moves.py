@@ -9,10 +9,10 @@ from swarmpy.model.commands import MoveVolume
 from swarmpy.model.errors import FailedPrecondition, error_from_name
 from swarmpy.model.objects import Node, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.volumes.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.volume_move import Move, running_slots, wait_running
 
 POLL_INTERVAL = 2.0
@@ -72,7 +72,7 @@ class VolumeMoves:
 
 def _leader_can_move(state: ClusterState) -> bool:
     try:
-        features.require(state, [features.VOLUME_MOVES])
+        levels.require(state, [levels.VOLUME_MOVES])
     except FailedPrecondition:
         return False
     return True

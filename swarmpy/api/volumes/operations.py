@@ -19,14 +19,14 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes.affinity import shared_by
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.plan.volumes.moves import services_needing
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
 from swarmpy.streams.volume_copy import Progress, expect, find_volumes, open_import, read_archive
 from swarmpy.streams.volume_lease import Lease
@@ -94,7 +94,7 @@ class VolumeOperations:
         self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
     ) -> None:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
-        features.require(state := await self._control.read_state(), [features.VOLUMES])
+        levels.require(state := await self._control.read_state(), [levels.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
             try:

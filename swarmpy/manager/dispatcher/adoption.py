@@ -9,7 +9,7 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import messages as m
 from swarmpy.model.commands import AdoptTask
 from swarmpy.model.objects import Node, Task, TaskStatus
-from swarmpy.plan import features
+from swarmpy.plan import levels
 
 MAX_TASKS = 5000
 """The most tasks that one node can have adopted."""
@@ -17,7 +17,7 @@ MAX_TASKS = 5000
 
 async def adopt_tasks(session: Session, node: Node, submit: Submit) -> None:
     """Submit the node's tasks for adoption, then confirm the node. Raises TransportError or ClusterError."""
-    if features.node_level(node.description) >= features.ADOPTION.level:
+    if levels.node_level(node.description) >= levels.ADOPTION.level:
         answers = session.running_tasks = asyncio.Queue(MAX_TASKS + 1)
         await session.send(m.TasksRequest())
         for _ in range(MAX_TASKS):

@@ -20,7 +20,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.messages import DUPLICATE_REASON, Claim
 from swarmpy.plan.nodes import duplicates
 from swarmpy.ports import Body, Clock, Peer, RemoteError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -14,8 +14,10 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import settings as disks
+from swarmpy.features.routes.leader.certificate_feed import CertificateFeed, updates
+from swarmpy.features.routes.leader.watch import may_differ
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
-from swarmpy.manager.dispatcher.certificates import CertificateFeed, updates
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
@@ -24,7 +26,6 @@ from swarmpy.manager.dispatcher.session import Session, needs_resend
 from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.dispatcher.validation import resolve_node_address
-from swarmpy.manager.routes.watch import may_differ
 from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks
 from swarmpy.model.errors import ClusterError
@@ -34,9 +35,8 @@ from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.disks import settings as disks
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 logger = logging.getLogger(__name__)
@@ -233,7 +233,7 @@ class Dispatcher:
 
     def _follow_tunnels(self) -> None:
         """Wake the loop for tunnels. The first report starts it, so other clusters never import it."""
-        from swarmpy.manager.dispatcher.tunnels import follow_tunnels
+        from swarmpy.features.wireguard.leader import follow_tunnels
 
         self._tunnel_reported.set()
         if self._sessions and (self._tunnel_task is None or self._tunnel_task.done()):
@@ -244,7 +244,7 @@ class Dispatcher:
         """Return the node's tunnel configuration, cached until the cluster or any node changes."""
         if node is None or node.tunnel is None:
             return None
-        from swarmpy.plan.tunnels.config import build
+        from swarmpy.features.wireguard.plan.config import build
 
         cluster, nodes, configs = self._tunnel_configs
         if cluster is not state.cluster or nodes is not state.nodes:

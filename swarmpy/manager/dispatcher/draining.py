@@ -16,7 +16,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network import draining
 from swarmpy.ports import Clock
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from swarmpy.model.ids import node_id_of
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes import liveness
 from swarmpy.ports import Clock, ReplicatedLog
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from swarmpy.features.disks.plan import settings as disks
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
@@ -15,14 +16,13 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.dependencies.holds import is_awaited
-from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
 from swarmpy.ports import Channel
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_MESSAGE_BYTES = 15_000_000
 """Bytes of tasks after which a message is split. One more task still fits the limit in pki/authorization.py.
@@ -75,15 +75,15 @@ def _expected_answers(
 ) -> tuple[tuple[str, str], ...]:
     if service is None or task.status.state >= TaskState.RUNNING or not endpoint_view(task.endpoint).routed:
         return ()
-    from swarmpy.plan.routes.expectations import expected_answers
+    from swarmpy.features.routes.plan.expectations import expected_answers
 
     return expected_answers(state, service, task)
 
 
 def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
     """Return a service's labels as the node can read them, so that it still waits for the routes' ports."""
-    is_older = node and features.node_level(node.description) < features.ROUTE_OPTIONS.level
-    if not (is_older and features.used_by_routes(spec)):
+    is_older = node and levels.node_level(node.description) < levels.ROUTE_OPTIONS.level
+    if not (is_older and levels.used_by_routes(spec)):
         return spec.labels
     from swarmpy.model.labels.older_routes import older_label
 

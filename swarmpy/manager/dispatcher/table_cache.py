@@ -11,7 +11,7 @@ from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import ACK_TIMEOUT
 from swarmpy.plan.nodes.status import awaited_nodes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_UNACKED = 64
 """Maximum unacknowledged updates tracked separately. A node whose kernel rejects an update never acks."""

@@ -12,7 +12,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.liveness import should_probe
 from swarmpy.ports import RpcTransport
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from swarmpy.pki.errors import PkiError, TokenError, WrongClusterError
 from swarmpy.pki.tokens import role_of_token
 from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.ports import Body, Clock, Peer, RemoteError
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Submit = Callable[[AnyCommand], Awaitable[Result]]
 

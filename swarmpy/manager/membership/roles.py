@@ -22,7 +22,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node
 from swarmpy.plan.admission.node import desired_role
 from swarmpy.ports import Body, MemberRemovedError, Peer, RaftError, RaftMember, RemoteError, ReplicatedLog
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 logger = logging.getLogger(__name__)
 

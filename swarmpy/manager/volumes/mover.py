@@ -15,7 +15,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Volume, VolumeMove
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.moves import startable_moves
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.volume_move import Move, running_slots, wait_running
 
 logger = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes import survey
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 from swarmpy.streams.volume_copy import find_volumes
 

@@ -13,7 +13,7 @@ from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def check(state: ClusterState, user: User | None, command: c.AnyCommand, permission: Permission) -> None:

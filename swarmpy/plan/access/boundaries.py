@@ -17,7 +17,7 @@ from swarmpy.plan.access.commands import pushing_stack
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def enforce(

@@ -25,7 +25,7 @@ from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Rule = Callable[[ClusterState, User, Any], None]
 """Raises PermissionDenied unless the deployer may send the command."""

@@ -16,7 +16,7 @@ from swarmpy.model.specs.task import NetworkAttachment
 from swarmpy.plan.access.ownership import Owner, known_stacks, name_pattern, specs_of, stack_of
 from swarmpy.plan.network.tables import build_table
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MIN_SLOTS = 100
 """A hostname template is expanded for at least this many slots, since its service may be scaled."""

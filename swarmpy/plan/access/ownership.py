@@ -18,7 +18,7 @@ from swarmpy.model.images import pushed_id, repository_of
 from swarmpy.model.objects import Image, Network, Service, StoredFile, User
 from swarmpy.model.specs import Mount, ServiceSpec, service_view
 from swarmpy.plan.volumes.mounts import STACK_LABEL, NamedVolume, is_plain, requested_volume
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _SERVICE_NAME = re.compile(r"\{\{ *\.Service\.Name *\}\}")
 _ASSIGNED_FIELD = re.compile(r"\{\{ *\.(?:Service\.ID|Task\.(?:ID|Name|Slot)|Node\.(?:ID|Hostname)) *\}\}")

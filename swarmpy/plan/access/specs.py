@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases.specs import text_of
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.kinds import REGISTRY
@@ -24,10 +25,9 @@ from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate
 from swarmpy.plan.access import fields
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
-from swarmpy.plan.releases.specs import text_of
 from swarmpy.plan.volumes.anonymous import without_names
 from swarmpy.plan.volumes.mounts import STACK_LABEL
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 KEPT_KINDS = frozenset(
     {"alias", "host", "host-port", "image", "label", "log-driver", "managers", "port", "replicas", "sysctl"}

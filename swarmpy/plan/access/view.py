@@ -24,7 +24,7 @@ from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.ownership import owners, specs_of, stack_of
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState, build_indexes
+from swarmpy.state.cluster_state import ClusterState, build_indexes
 from swarmpy.state.table import Table
 
 CLUSTER_FIELDS = (

@@ -8,18 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from swarmpy.features.images.plan import admission
+from swarmpy.features.routes.plan import certificate_admission
+from swarmpy.features.snapshots.plan import restore_admission
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission import (
     adoption,
     autoscale,
     canary,
-    certificates,
     cluster,
     cron,
     files,
-    images,
     network,
     node,
     rebalance,
@@ -28,13 +29,11 @@ from swarmpy.plan.admission import (
     standalone,
     tasks,
     traffic,
-    volume_moves,
-    volume_restores,
-    volumes,
 )
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Compound, WithVoters
+from swarmpy.plan.admission.volume import commands, moves
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 CORE = CommandTable(
     cluster.COMMANDS,
@@ -52,10 +51,10 @@ CORE = CommandTable(
     files.COMMANDS,
     network.COMMANDS,
     standalone.COMMANDS,
-    volumes.COMMANDS,
-    volume_moves.COMMANDS,
-    volume_restores.COMMANDS,
-    images.COMMANDS,
+    commands.COMMANDS,
+    moves.COMMANDS,
+    restore_admission.COMMANDS,
+    admission.COMMANDS,
 )
 """The steps of a stack's plan and of a release are among these. plan/commands.py adds the other commands."""
 
@@ -68,12 +67,12 @@ def admit(
     `voters` maps each voting Raft member's node ID, including the leader's, to whether it is reachable.
     """
     declaration = table.find(command)
-    feature_changes = features.require(state, declaration.features_of(command))
+    feature_changes = levels.require(state, declaration.features_of(command))
     if isinstance(declaration.admit, Compound):
         raise InvalidArgument(f"{command.__struct_config__.tag} cannot be a step of another command")
     if isinstance(declaration.admit, WithVoters):
         changes, result = declaration.admit.function(now, state, command, voters)
     else:
         changes, result = declaration.admit(now, state, command)
-    certificates.check_routes(state, changes)
+    certificate_admission.check_routes(state, changes)
     return [*feature_changes, *changes], result

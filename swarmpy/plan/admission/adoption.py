@@ -35,7 +35,7 @@ from swarmpy.plan.orchestrator.slots import (
     with_state,
 )
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_ENDED = "replaced after the backup was taken"
 CLOCK_MARGIN = 10 * SECOND

@@ -13,11 +13,11 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, parse_spec
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_DECISIONS = 5
 """The number of past decisions that a service keeps."""
@@ -133,4 +133,4 @@ def settle_count(
     )
 
 
-COMMANDS = (Declaration(AutoscaleService, admit, feature=features.AUTOSCALE, audit=ROUTINE),)
+COMMANDS = (Declaration(AutoscaleService, admit, feature=levels.AUTOSCALE, audit=ROUTINE),)

@@ -8,14 +8,14 @@ from swarmpy.model.commands import ControlUpdate, DecideCanary, Result, UpdateSe
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, UpdateStatus
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.canary import staging, status
 from swarmpy.plan.orchestrator.update import MESSAGE_UPDATING
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, ROLLBACK_STARTED, UPDATING
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _PAUSED = {UPDATING: PAUSED, ROLLBACK_STARTED: ROLLBACK_PAUSED}
 _RESUMED = {paused: state for state, paused in _PAUSED.items()}
@@ -145,6 +145,6 @@ def _resume(now: int, service: Service) -> Service:
 
 
 COMMANDS = (
-    Declaration(ControlUpdate, _control, Permission.OWN_SERVICES, feature=features.CANARIES),
+    Declaration(ControlUpdate, _control, Permission.OWN_SERVICES, feature=levels.CANARIES),
     Declaration(DecideCanary, _decide, audit=ROUTINE),
 )

@@ -6,23 +6,23 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import settings as disks
+from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.commands import AddPools, InitCluster, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission import limits, network
 from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.disks import settings as disks
 from swarmpy.plan.network import isolation
-from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
 """Docker's minimum node certificate lifetime: one hour."""
@@ -61,7 +61,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
         listen_port=command.listen_port,
     )
     if command.cluster.wireguard is not None:
-        from swarmpy.plan.tunnels.admission import with_tunnel
+        from swarmpy.features.wireguard.plan.admission import with_tunnel
 
         node = with_tunnel(state, command.cluster.wireguard, node)
     cause = "swarm init"
@@ -73,7 +73,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
     if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
-        from swarmpy.plan.routes.admission import check_settings
+        from swarmpy.features.routes.plan.admission import check_settings
 
         check_settings(state, spec)
 
@@ -123,10 +123,10 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
         manager_token=command.new_manager_token or cluster.manager_token,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
-    if features.require(state, features.used_by_affinity(updated.view.labels)):
-        updated = replace(updated, feature_level=features.AUTO_AFFINITY.level)
-    if history.check_limit(updated.view.labels) and features.require(state, [features.RELEASES]):
-        updated = replace(updated, feature_level=features.RELEASES.level)
+    if levels.require(state, levels.used_by_affinity(updated.view.labels)):
+        updated = replace(updated, feature_level=levels.AUTO_AFFINITY.level)
+    if history.check_limit(updated.view.labels) and levels.require(state, [levels.RELEASES]):
+        updated = replace(updated, feature_level=levels.RELEASES.level)
     updated = isolation.admit(state, disks.admit(state, updated))
     updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
@@ -135,7 +135,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
         ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
     changes: list[Change] = [Put(updated, "swarm update")]
     if command.root_rotation is not None and cluster.wireguard is not None:
-        from swarmpy.plan.tunnels.admission import retire_keys
+        from swarmpy.features.wireguard.plan.admission import retire_keys
 
         changes += retire_keys(state)
     return changes, Result(id=cluster.id)
@@ -145,10 +145,10 @@ def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cl
     """Return the cluster with `unlock_key` if its spec enables autolock, and otherwise without a key."""
     if not cluster.view.encryption_config.auto_lock_managers:
         return replace(cluster, unlock_key="")
-    features.require(state, [features.AUTOLOCK])
+    levels.require(state, [levels.AUTOLOCK])
     if not unlock_key:
         raise InvalidArgument("autolock cannot be enabled without an unlock key")
-    level = max(cluster.feature_level, features.AUTOLOCK.level)
+    level = max(cluster.feature_level, levels.AUTOLOCK.level)
     return replace(cluster, unlock_key=unlock_key, feature_level=level)
 
 

@@ -9,11 +9,11 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.cron import QUEUE, Schedule
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.cron import runs
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def is_scheduled(old: Service | None, new: Service) -> bool:
@@ -88,4 +88,4 @@ def _has_unfinished_task(state: ClusterState, job: Service) -> bool:
     )
 
 
-COMMANDS = (Declaration(RunJob, run, Permission.OWN_SERVICE, feature=features.JOBS),)
+COMMANDS = (Declaration(RunJob, run, Permission.OWN_SERVICE, feature=levels.JOBS),)

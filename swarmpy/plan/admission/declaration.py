@@ -15,9 +15,9 @@ from typing import Any, Generic, TypeVar
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import Command, Result
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.plan.features import Feature
+from swarmpy.plan.levels import FeatureGate
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 C = TypeVar("C", bound=Command)
 Admitted = tuple[list[Change], Result]
@@ -68,16 +68,16 @@ class Declaration(Generic[C]):
     """Takes the cluster time (ns), and returns the changes and the result. Raises ClusterError."""
     permission: Permission = Permission.ADMIN
     _: KW_ONLY
-    feature: Feature | Callable[[C], list[Feature]] | None = None
+    feature: FeatureGate | Callable[[C], list[FeatureGate]] | None = None
     """What every manager must support. A function if that depends on the command's fields."""
     audit: str = "cluster state changed"
     """The phrase that is logged if none of its changes has a line of its own (plan/audit.py), or ROUTINE."""
 
-    def features_of(self, command: C) -> list[Feature]:
+    def features_of(self, command: C) -> list[FeatureGate]:
         """Return the features that the command uses. Raises InvalidArgument if its spec is malformed."""
         if self.feature is None:
             return []
-        return [self.feature] if isinstance(self.feature, Feature) else self.feature(command)
+        return [self.feature] if isinstance(self.feature, FeatureGate) else self.feature(command)
 
 
 class CommandTable:

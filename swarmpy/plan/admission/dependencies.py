@@ -9,7 +9,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.dependencies.conditions import conditions_of, describe, mismatch
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def check(state: ClusterState, old: Service | None, spec: ServiceSpec) -> None:

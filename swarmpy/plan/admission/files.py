@@ -10,19 +10,19 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.model import commands as c
 from swarmpy.model.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, Unimplemented
 from swarmpy.model.kinds import REGISTRY, Kind
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
-from swarmpy.plan import features
-from swarmpy.plan.admission import certificates
+from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_SPEC_BYTES = 64 * 1024
 """Limit for the name and labels, which must fit in one Raft log entry together with the largest config."""
@@ -73,7 +73,7 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> Admitted:
             created_at=current.created_at,
         )
         if isinstance(current, Secret):
-            certificates.check_revision(state, current)
+            certificate_admission.check_revision(state, current)
         changes.append(Put(current, f"{kind.name} update"))
     elif spec.labels != current.view.labels:
         changes.append(Put(replace(current, spec=text), f"{kind.name} update"))
@@ -115,7 +115,7 @@ def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> Admitted:
             f"{kind.name} '{item.name}' is in use by the following {noun}: {', '.join(names)}"
         )
     if isinstance(item, Secret):
-        certificates.check_removal(state, item)
+        certificate_admission.check_removal(state, item)
     return [Delete(kind.name, key, f"{kind.name} remove") for key in ids], c.Result(id=item.id)
 
 
@@ -161,8 +161,8 @@ def _retarget_spec(kind: Kind[Any], old_ids: set[str], new_id: str, text: str) -
 
 
 COMMANDS = (
-    Declaration(c.CreateFile, create, Permission.NEW_FILE, feature=features.FILES),
+    Declaration(c.CreateFile, create, Permission.NEW_FILE, feature=levels.FILES),
     Declaration(c.UpdateFile, update, Permission.OWN_FILE),
-    Declaration(c.ReviseFile, revise, Permission.OWN_FILE, feature=features.FILES),
+    Declaration(c.ReviseFile, revise, Permission.OWN_FILE, feature=levels.FILES),
     Declaration(c.RemoveFile, remove, Permission.OWN_FILE),
 )

@@ -16,7 +16,7 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.agent.tasks import api_socket, readiness
 from swarmpy.plan.network.draining import DRAIN_LABEL
 from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from swarmpy.features.stacks.plan.releases.admission import with_record
+from swarmpy.features.users.plan.admission import calling_user
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.access import admission as access
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Compound
-from swarmpy.plan.admission.users import calling_user
-from swarmpy.plan.releases.admission import with_record
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def admit(
@@ -28,7 +28,7 @@ def admit(
     declaration = table.find(command)
     if isinstance(declaration.admit, Compound):
         access.check(state, user, command, declaration.permission)
-        if feature_changes := features.require(state, declaration.features_of(command)):
+        if feature_changes := levels.require(state, declaration.features_of(command)):
             state = state.with_changes(feature_changes, at=now)
         changes, result = declaration.admit.function(now, state, command, caller)
         return [*feature_changes, *changes], result

@@ -23,7 +23,7 @@ from swarmpy.plan import template
 from swarmpy.plan.admission import runnable, validate
 from swarmpy.plan.orchestrator.modes.registry import MODES
 from swarmpy.plan.scheduler import constraints
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MIN_MEMORY_LIMIT = 6 << 20
 MAX_PIDS = 1 << 22

@@ -36,14 +36,14 @@ from swarmpy.model.specs import (
     parse_spec,
 )
 from swarmpy.model.specs.network import REMOVED_KEY
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 INGRESS_NAME = "ingress"
 PREDEFINED_NAMES = frozenset({"bridge", "host", "none", "default", "docker_gwbridge"})
@@ -455,8 +455,8 @@ def _check_in_subnet(option: str, address: str, subnet: str) -> None:
         raise InvalidArgument(f"no matching subnet for {option} {address}: it must be within {subnet}")
 
 
-def _features(command: CreateNetwork) -> list[features.Feature]:
-    return [features.NODE_NETWORKS] if network_view(command.spec).node_local else []
+def _features(command: CreateNetwork) -> list[levels.FeatureGate]:
+    return [levels.NODE_NETWORKS] if network_view(command.spec).node_local else []
 
 
 COMMANDS = (

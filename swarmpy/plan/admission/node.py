@@ -23,7 +23,7 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, MESSAGE_SHUTTING_DOWN, NodeSta
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
-from swarmpy.plan import devices, features
+from swarmpy.plan import devices, levels
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.admission.node_warnings import node_warnings
@@ -33,7 +33,7 @@ from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes import duplicates
 from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_RESTARTING = "daemon is restarting"
 ROLES = ("worker", "manager")
@@ -62,12 +62,12 @@ def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
         listen_port=command.listen_port,
     )
     if cluster.wireguard is not None:
-        from swarmpy.plan.tunnels.admission import with_tunnel
+        from swarmpy.features.wireguard.plan.admission import with_tunnel
 
         node = with_tunnel(state, cluster.wireguard, node)
     ca_rotation.check_join(cluster, node)
     if command.role is Role.MANAGER:
-        features.check_manager(state, node)
+        levels.check_manager(state, node)
         _check_listen_port(state, node, "join with a different --listen-addr")
     joined = Put(node, f"joined with the {command.role.api_name} token")
     return [joined, *duplicates.clear_notices(state, command.address)], Result(id=node.id)
@@ -129,7 +129,7 @@ def update(now: int, state: ClusterState, command: UpdateNode, voters: Mapping[s
     if spec.role == "worker" and node.view.role == "manager":
         _check_demotion(state, node, voters)
     if spec.role == "manager" and node.view.role == "worker":
-        features.check_manager(state, node)
+        levels.check_manager(state, node)
         _check_listen_port(state, node, "rejoin the node with a different --listen-addr")
     requested_at = node.role_requested_at if spec.role == node.view.role else now
     updated = replace(node, spec=command.spec, role_requested_at=requested_at)

@@ -13,7 +13,7 @@ from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity, constraints
 from swarmpy.plan.volumes.notes import departure_warnings
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Check = Callable[[ClusterState, Node, Node], Iterable[str]]
 """Takes the state before the change, the stored node, and the new one with the role that it will get."""

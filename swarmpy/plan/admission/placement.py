@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity, constraints
 from swarmpy.plan.scheduler.constraints import Constraint
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _ROLES = frozenset(role.api_name for role in Role)
 

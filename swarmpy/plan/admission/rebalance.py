@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RebalanceServices, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.rebalance.progress import RUNNING, is_running
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> Admitted:
@@ -28,4 +28,4 @@ def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> Admi
     return changes, Result()
 
 
-COMMANDS = (Declaration(RebalanceServices, rebalance, feature=features.REBALANCE),)
+COMMANDS = (Declaration(RebalanceServices, rebalance, feature=levels.REBALANCE),)

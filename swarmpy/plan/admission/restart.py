@@ -10,13 +10,13 @@ from swarmpy.model.commands import RestartService, Result, RunJob
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission import cron
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def restart(now: int, state: ClusterState, command: RestartService) -> Admitted:
@@ -65,4 +65,4 @@ def _with_force_update(spec: str, counter: int) -> str:
     return compact_json(raw)
 
 
-COMMANDS = (Declaration(RestartService, restart, Permission.OWN_SERVICE, feature=features.RESTARTS),)
+COMMANDS = (Declaration(RestartService, restart, Permission.OWN_SERVICE, feature=levels.RESTARTS),)

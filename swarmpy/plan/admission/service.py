@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy.features.images.plan import admission
 from swarmpy.model.commands import CreateService, RemoveService, Result, UpdateService
 from swarmpy.model.errors import (
     AlreadyExists,
@@ -26,20 +27,10 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan import features
-from swarmpy.plan.admission import (
-    autoscale,
-    cron,
-    dependencies,
-    images,
-    limits,
-    placement,
-    shared_volumes,
-    single_writer,
-    validate,
-    volume_changes,
-)
+from swarmpy.plan import levels
+from swarmpy.plan.admission import autoscale, cron, dependencies, limits, placement, validate
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
+from swarmpy.plan.admission.volume import departures, shared, single_writer
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
 from swarmpy.plan.autoscale.policy import adopt_spec
@@ -53,7 +44,7 @@ from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty,
 from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 UNFINISHED_UPDATE_STATES = frozenset({"updating", "paused"})
 _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
@@ -62,7 +53,7 @@ _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     raw = normalise(parse_spec(command.spec), command.fallback_name)
-    images.pin(state, raw)
+    admission.pin(state, raw)
     text, spec = _validate(state, raw)
     limits.check(state, None, spec)
     placement.check_satisfiable(None, spec)
@@ -83,10 +74,10 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     if cron.is_scheduled(None, service):
         service = cron.apply_spec(now, state, None, service)
     service, warnings = autoscale.settle_count(None, service, service_view(command.spec))
-    service = shared_volumes.infer(state, None, service)
+    service = shared.infer(state, None, service)
     obstacles.check(state, None, service)
     created = Put(holds.hold_start(now, service), "service create")
-    return [*shared_volumes.record_use(state, service), created], Result(
+    return [*shared.record_use(state, service), created], Result(
         id=service.id, warnings=warnings + service_warnings(state, None, service)
     )
 
@@ -101,23 +92,23 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     if command.rollback == "previous":
         *_, sent = _read_update(state, service, command)
         rolled_back = holds.note_rollback(now, state, _apply_rollback(now, state, service))
-        rolled_back = shared_volumes.infer(state, service, rolled_back)
-        volume_changes.check(state, service, rolled_back, sent.labels)
-        return [*shared_volumes.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
+        rolled_back = shared.infer(state, service, rolled_back)
+        departures.check(state, service, rolled_back, sent.labels)
+        return [*shared.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
-    updated = shared_volumes.infer(state, service, updated)
+    updated = shared.infer(state, service, updated)
     autoscale.check_not_scaling(service, updated, command)
     obstacles.check(state, service.requested, updated)
-    volume_changes.check(state, service, updated)
+    departures.check(state, service, updated)
     if not command.skip_canary:  # a stack's rollback returns to a count that was admitted before
         single_writer.check(state, service, updated)
     stored = _store_update(now, state, service, updated, skip_canary=command.skip_canary)
     stored = replace(stored, shared_volumes=updated.shared_volumes)
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
-    return [*shared_volumes.record_use(state, updated), Put(stored, "service update")], Result(
+    return [*shared.record_use(state, updated), Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 
@@ -176,7 +167,7 @@ def _read_update(
     latest = service.requested
     preserve_port_extensions(raw, latest)
     drop_stale_platforms(raw, latest)
-    images.pin(state, raw, latest.view.task_template.container.image)
+    admission.pin(state, raw, latest.view.task_template.container.image)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")
@@ -440,7 +431,7 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     if spec.routes or (spec.ports and ports.has_routes(state)):
-        from swarmpy.plan.routes.admission import check_service
+        from swarmpy.features.routes.plan.admission import check_service
 
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)
@@ -512,8 +503,8 @@ def _roll_back(now: int, service: Service) -> Service:
     )
 
 
-def _features(command: CreateService | UpdateService) -> list[features.Feature]:
-    return features.used_by_service(service_view(command.spec))
+def _features(command: CreateService | UpdateService) -> list[levels.FeatureGate]:
+    return levels.used_by_service(service_view(command.spec))
 
 
 COMMANDS = (

@@ -15,7 +15,7 @@ from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import addresses
 from swarmpy.plan.lookup import references
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def attach(now: int, state: ClusterState, command: AttachContainer) -> Admitted:

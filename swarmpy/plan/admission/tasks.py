@@ -24,7 +24,7 @@ from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 FIRST_AGENT_STATE = TaskState.ACCEPTED
 """The first task state that an agent may set."""

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from swarmpy.features.stacks.plan.releases.warnings import release_warnings
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
 from swarmpy.plan.admission.placement import placement_warnings
-from swarmpy.plan.admission.shared_volumes import sharing_warnings
-from swarmpy.plan.admission.single_writer import scaling_warnings
-from swarmpy.plan.admission.volume_changes import departure_warnings
-from swarmpy.plan.admission.volume_warnings import volume_warnings
+from swarmpy.plan.admission.volume.departures import departure_warnings
+from swarmpy.plan.admission.volume.shared import sharing_warnings
+from swarmpy.plan.admission.volume.single_writer import scaling_warnings
+from swarmpy.plan.admission.volume.warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
-from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import image_volumes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
 """Label prefixes that a spread preference can use."""
@@ -48,7 +48,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
     if not new.view.routes:
         return ()
-    from swarmpy.plan.routes.admission import warnings
+    from swarmpy.features.routes.plan.admission import warnings
 
     return warnings(state, old, new)
 

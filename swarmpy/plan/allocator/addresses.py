@@ -31,7 +31,7 @@ from swarmpy.plan.allocator import attachments, pools
 from swarmpy.plan.allocator.address_queue import AddressQueue, fifo_key
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_PENDING_ALLOCATION = "pending address allocation"
 YIELD_EVERY = 100

@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import EndpointSpec, NetworkAttachment, endpoint_view, template_view
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PREDEFINED = frozenset({"bridge", "host", "none"})
 """Networks built into every Engine, which the cluster does not manage."""

@@ -11,7 +11,7 @@ from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import AllocatedPort, Service
 from swarmpy.model.specs import Port
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 DYNAMIC_PORT_START, DYNAMIC_PORT_END = 30000, 32767
 """The range for dynamically assigned ports, as in Swarm."""
@@ -78,7 +78,7 @@ def route_ports(state: ClusterState) -> tuple[int, ...]:
     """Return the TCP ports on which the nodes serve routes; none while there is no route."""
     if not has_routes(state):
         return ()
-    from swarmpy.plan.routes.catalog import cluster_settings
+    from swarmpy.features.routes.plan.catalog import cluster_settings
 
     settings = cluster_settings(state)
     return settings.http_port, settings.https_port

@@ -6,7 +6,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Delete
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def plan(now: int, state: ClusterState) -> Plan:

@@ -19,7 +19,7 @@ from swarmpy.plan.autoscale.policy import NANO_CPUS_PER_CORE, TOLERANCE, Target,
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.orchestrator.update_failures import is_updating
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ACTIVE, PAUSED, LIMITED = "active", "paused", "limited"
 MAX_INTERVAL = 10 * SECOND

@@ -10,7 +10,7 @@ from swarmpy.model.labels import canary as label
 from swarmpy.model.objects import Canary, CanaryDecision, Object, Service, VersionFigures
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.canary import status
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 PHRASES = {

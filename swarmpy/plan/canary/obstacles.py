@@ -14,7 +14,7 @@ from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def obstacle(state: ClusterState, service: Service) -> str:

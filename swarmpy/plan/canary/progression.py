@@ -11,7 +11,7 @@ from swarmpy.model.objects import Canary, Service, VersionFigures
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Counts, TaskTraffic, Versions
 from swarmpy.plan.canary import judge, status
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MIN_REPORT_INTERVAL, MAX_REPORT_INTERVAL = 4 * SECOND, 60 * SECOND
 """Figures are recorded after a tenth of the step's age, within these bounds."""

@@ -15,7 +15,7 @@ from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
 from swarmpy.plan.canary import obstacles, status
 from swarmpy.plan.dependencies.holds import note_rollback
 from swarmpy.plan.orchestrator.slots import is_template_dirty, spec_parts
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def keeps_candidate(old: Service, new: Service) -> bool:

@@ -12,7 +12,7 @@ from swarmpy.model.labels import canary as label
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, CanaryAction, CanaryDecision, Service, Task, VersionFigures
 from swarmpy.model.specs import ServiceSpec
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_DECISIONS = 16
 """The number of past decisions that a canary keeps."""

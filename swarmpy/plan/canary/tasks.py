@@ -26,7 +26,7 @@ from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PENDING_TIMEOUT = 60 * SECOND
 """How long a canary task may be without a node before the canary is aborted."""

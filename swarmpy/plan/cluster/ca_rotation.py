@@ -22,11 +22,11 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.objects import Cluster, Node, RootRotation
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.features import CA_ROTATION, VERSIONS, node_level
+from swarmpy.plan.levels import CA_ROTATION, VERSIONS, node_level
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PHASES = ("trust", "issue", "retire")
 _VERSION = VERSIONS[CA_ROTATION.level]

@@ -7,21 +7,21 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan.schedule import after_restore
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
-from swarmpy.plan.snapshots.schedule import after_restore
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 DEFAULT_GRACE = 3600 * SECOND
 MAX_GRACE = 7 * 24 * 3600 * SECOND
@@ -101,7 +101,7 @@ def _as_worker(now: int, node: Node, grace: int) -> Node:
 
 def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
     """Make the volumes wait for a survey, and with them the tasks that have yet to start on one."""
-    if not features.is_in_use(state, features.VOLUME_SURVEYS):
+    if not levels.is_in_use(state, levels.VOLUME_SURVEYS):
         return
     # A move marks its volumes before its Raft entry, which the backup may have missed.
     at = min([state.at, *(item.move.since - 1 for item in state.moving_volumes() if item.move)])

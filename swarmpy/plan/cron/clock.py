@@ -13,7 +13,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.cron import runs
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 CHECK_INTERVAL = 10 * SECOND
 TOLERANCE = 3 * SECOND

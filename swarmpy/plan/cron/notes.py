@@ -9,7 +9,7 @@ from swarmpy.model.labels.cron import LABEL, Schedule
 from swarmpy.model.objects import JobRun, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cron import runs
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 

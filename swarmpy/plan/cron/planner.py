@@ -22,7 +22,7 @@ from swarmpy.plan.orchestrator.restart_policy import may_restart
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_template_dirty, retire
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_REASON_LENGTH = 200
 

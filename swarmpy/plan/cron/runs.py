@@ -10,7 +10,7 @@ from swarmpy.model.labels import cron
 from swarmpy.model.labels.cron import Schedule
 from swarmpy.model.objects import JobRun, JobRuns, Service
 from swarmpy.model.specs import ServiceSpec
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 QUEUED, RUNNING, SKIPPED = "queued", "running", "skipped"
 SUCCEEDED, FAILED, REPLACED = "succeeded", "failed", "replaced"

@@ -16,7 +16,7 @@ from swarmpy.plan.diagnostics.failures import find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _GOALS = {STARTED: "to start", HEALTHY: "to be healthy", COMPLETED: "to complete"}
 

@@ -13,7 +13,7 @@ from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.dependencies import conditions
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import Slot, service_slots
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_WAIT = 600 * SECOND
 """The limit for the whole wait, which includes the others' pulls."""

@@ -13,7 +13,7 @@ from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def held_services(state: ClusterState) -> list[Service]:

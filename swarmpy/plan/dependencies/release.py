@@ -16,7 +16,7 @@ from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.dependencies.holds import held_services
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def plan(now: int, state: ClusterState) -> Plan:

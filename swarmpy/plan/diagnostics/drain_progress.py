@@ -18,7 +18,7 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots, with_s
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.volumes.mounts import is_moving, moving_volume, node_name
 from swarmpy.plan.volumes.notes import describe_move
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOVE_RETRIES = 2
 """Retries of a volume move that a client waits for. The leader goes on trying."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from swarmpy.features.snapshots.plan.notes import snapshot_notes
 from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
@@ -46,17 +47,18 @@ from swarmpy.plan.scheduler.explain import (
 )
 from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
-from swarmpy.plan.snapshots.notes import snapshot_notes
 from swarmpy.plan.volumes.inference import sharing_notes
 from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.plan.volumes.notes import describe_move, left_behind
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def _route_notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
     if not service.view.routes:
         return ()
-    from swarmpy.plan.routes.notes import route_notes  # a cluster without routes never loads their code
+    from swarmpy.features.routes.plan.notes import (
+        route_notes,  # a cluster without routes never loads their code
+    )
 
     return route_notes(now, state, service)
 
@@ -194,7 +196,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
 
 def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation | None:
     """Explain what a request to this URL meets, with the tasks of the route's service."""
-    from swarmpy.plan.routes import catalog, lookup, notes, outages
+    from swarmpy.features.routes.plan import catalog, lookup, notes, outages
 
     if (found := lookup.route_for(state, reference)) is None:
         if "://" in reference:

@@ -16,7 +16,7 @@ from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
 from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MIN_STABLE, MAX_STABLE = 10 * SECOND, 300 * SECOND
 """A slot has recovered once its task has run twice as long as the failed ones did, within these bounds."""

@@ -5,16 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarmpy.model.objects import Service
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
-    from swarmpy.plan.routes.outages import Outage
+    from swarmpy.features.routes.plan.outages import Outage
 
 
 def outage_of(state: ClusterState, service: Service | None) -> Outage | None:
     """Return which of the service's routes nothing serves, if any."""
     if service is None or not service.view.routes:
         return None
-    from swarmpy.plan.routes.outages import find_outage  # a cluster without routes never loads their code
+    from swarmpy.features.routes.plan.outages import (
+        find_outage,  # a cluster without routes never loads their code
+    )
 
     return find_outage(state, service)

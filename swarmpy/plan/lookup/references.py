@@ -14,7 +14,7 @@ from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, NODE, SERVICE, TASK, Kind
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Service, Task
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 O = TypeVar("O", bound=Object)  # noqa: E741  O for object
 

@@ -9,7 +9,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.lookup import references
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SHORT_ID = 12
 """The shortest ID prefix that names a container of another node. `docker inspect db` tries containers first,

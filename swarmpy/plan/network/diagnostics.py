@@ -19,9 +19,9 @@ from swarmpy.model.network.tables import NetworkTable, before_full_routes, befor
 from swarmpy.model.objects import Node
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.features import ROUTE_OPTIONS, ROUTES, node_level
+from swarmpy.plan.levels import ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PROBLEM, NOTE, REPAIRED = "problem", "note", "mended"
 KIND_ORDER = {PROBLEM: 0, NOTE: 1, REPAIRED: 2}

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network.tables import serving_tasks
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ACK_TIMEOUT = 10.0
 """Seconds to wait for acknowledgements. Slow nodes have been measured at up to 3 s."""

@@ -18,7 +18,7 @@ from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.modes.global_ import ineligible_reason
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_NAMED_NODES = 3
 MAX_MESSAGES = 10

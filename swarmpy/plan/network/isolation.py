@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.ingress import ISOLATION_LABEL, parse_isolation
 from swarmpy.model.objects import Cluster
-from swarmpy.plan import features
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.plan import levels
+from swarmpy.state.cluster_state import ClusterState
 
 
 def is_ingress_isolated(state: ClusterState) -> bool:
@@ -34,6 +34,6 @@ def admit(state: ClusterState, cluster: Cluster) -> Cluster:
         cluster = replace(cluster, ingress_isolation=parse_isolation(text))
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
-    if cluster.ingress_isolation and features.require(state, [features.INGRESS_ISOLATION]):
-        return replace(cluster, feature_level=features.INGRESS_ISOLATION.level)
+    if cluster.ingress_isolation and levels.require(state, [levels.INGRESS_ISOLATION]):
+        return replace(cluster, feature_level=levels.INGRESS_ISOLATION.level)
     return cluster

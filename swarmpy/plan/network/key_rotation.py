@@ -21,7 +21,7 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network.keys import KeyRing, NetworkKey
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ROTATION_PERIOD_NS = 12 * 3600 * 1_000_000_000
 STALE_PERIOD_NS = 60 * 1_000_000_000

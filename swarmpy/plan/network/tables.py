@@ -27,7 +27,7 @@ from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 DEFAULT_MTU = 1500
@@ -81,7 +81,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         isolated=spec.ingress and is_ingress_isolated(state),
     )
     if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
-        from swarmpy.plan.routes.tables import with_routes
+        from swarmpy.features.routes.plan.tables import with_routes
 
         return with_routes(state, table)
     return table

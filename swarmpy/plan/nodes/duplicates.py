@@ -10,7 +10,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.liveness import MAX_EXTENDED_TIMEOUT
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def may_return(now: int, node: Node, addresses: Collection[str]) -> bool:

@@ -10,7 +10,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_DOWN = "heartbeat failure"
 MESSAGE_ORPHANED = "task orphaned"

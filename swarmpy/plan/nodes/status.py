@@ -7,7 +7,7 @@ from functools import lru_cache
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN, Availability, NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def is_reachable(node: Node | None) -> bool:

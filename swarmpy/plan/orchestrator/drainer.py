@@ -19,7 +19,7 @@ from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.restart import replacement_reason
@@ -32,7 +32,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
 from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 RETRY_INTERVAL = 30 * SECOND
 """How long (ns) a task stays before its move begins again, once its attempts have ended."""
@@ -141,7 +141,7 @@ def _move(now: int, state: ClusterState, service: Service, slot: Slot) -> list[C
     waits = moves.move_timeout(service.view.labels) > 0 and not is_futile
     overlap = waits and service.update_order == "start-first"
     # An older leader would start a stop-first replacement beside the old task.
-    keeps_old = overlap or (waits and features.is_available(state, features.PREPARED_MOVES))
+    keeps_old = overlap or (waits and levels.is_available(state, levels.PREPARED_MOVES))
     desired = TaskState.RUNNING if overlap else TaskState.READY
     task = new_task(now, state, service, slot, origin="move", replaces=old.id, desired=desired)
     reason = replacement_reason(state, old)

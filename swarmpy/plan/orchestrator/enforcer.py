@@ -17,7 +17,7 @@ from swarmpy.plan.orchestrator.slots import Slot
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ERR_EVICTED = "assigned node no longer meets constraints"
 _UNLIMITED = 1 << 62

@@ -20,7 +20,7 @@ from swarmpy.plan.orchestrator.slots import Slot
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.mounts import mounts_volume, task_volumes
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def hand_over(now: int, state: ClusterState, service: Service | None, slot_index: SlotIndex) -> Plan:

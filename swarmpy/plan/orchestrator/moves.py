@@ -17,7 +17,7 @@ from swarmpy.model.syntax.durations import parse_duration
 from swarmpy.plan.nodes.status import is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import is_template_dirty
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STARTED_LABEL = "io.swarmpy.move-started"
 """Task label: when the move that created the task began (cluster time, ns)."""

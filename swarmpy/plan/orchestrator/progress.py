@@ -11,7 +11,7 @@ from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STOP_TIMEOUT = 60 * SECOND
 """How long a replacement waits for the old task to stop, in addition to its delay (as in SwarmKit)."""

@@ -13,7 +13,7 @@ from swarmpy.plan.orchestrator.update_index import deciding_task, update_attempt
 from swarmpy.plan.scheduler.placement import FAILURE_STATES, FAILURE_WINDOW, MAX_FAILURES
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SMALL_SERVICE_REPLICAS = 10
 """Up to this many replicas, recent failures are retained so that the scheduler can avoid their nodes."""

@@ -15,7 +15,7 @@ from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:

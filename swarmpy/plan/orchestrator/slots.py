@@ -22,7 +22,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import anonymous, kept
 from swarmpy.plan.volumes.affinity import is_automatic
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_CREATED = "created"
 MESSAGE_SHUTDOWN = "shutdown"

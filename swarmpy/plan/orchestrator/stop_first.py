@@ -20,7 +20,7 @@ from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.affinity import contested_volumes
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 LABEL = "io.swarmpy.stop-first"
 """Task label: why the task could not start before its predecessor stopped."""

@@ -21,7 +21,7 @@ from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
 PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})

@@ -20,7 +20,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"

@@ -20,7 +20,7 @@ from swarmpy.plan.orchestrator.moves import has_outlived_update, is_unfinished_m
 from swarmpy.plan.orchestrator.restart import restart_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, may_restart, occupants
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_dirty, is_template_dirty
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 PLACEMENT_TIMEOUT = 10 * SECOND
 """How long an update waits for a task that lost its node to be rescheduled."""

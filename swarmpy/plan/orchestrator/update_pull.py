@@ -17,7 +17,7 @@ from swarmpy.model import images
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULL_LABEL, PULLED_ON_LABEL, Service, Task
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
@@ -29,7 +29,7 @@ from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _NO_PROGRAM = "/dev/null"
 """A pull task's command. The Engine creates no container without one, and could not start this one."""
@@ -52,7 +52,7 @@ class PullTasks:
             return None
         if new.view.container.image == old.view.container.image and not self._must_leave(new, old):
             return None
-        if not features.is_available(self._state, features.PULL_TASKS):  # an older leader would start it
+        if not levels.is_available(self._state, levels.PULL_TASKS):  # an older leader would start it
             return None
         node_id = new.node_id or home_node_id(self._state, self._service, new)
         if node_id and not new.node_id and not _fits(self._state, new, node_id, slot):

@@ -35,7 +35,7 @@ from swarmpy.plan.volumes.kept import unmounted_volumes
 from swarmpy.plan.volumes.mounts import is_moving
 from swarmpy.plan.volumes.records import is_unrecorded
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 TASK_BATCH_SIZE, YIELD_EVERY = 1000, 50

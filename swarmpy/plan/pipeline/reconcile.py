@@ -41,7 +41,7 @@ from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
 from swarmpy.plan.volumes import holds, inference, kept, records, relocation
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
 
 ClusterPlanFunc = Callable[[int, ClusterState], Plan]

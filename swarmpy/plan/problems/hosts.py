@@ -10,7 +10,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.doctor import HostFinding
 from swarmpy.plan.problems.model import MINUTE, Problem
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_SKEW, CRITICAL_SKEW = 2 * SECOND, 5 * MINUTE
 CLUSTER_CHECKS = frozenset({"ingress", "quorum"})

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from swarmpy.model.specs import SECOND
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE

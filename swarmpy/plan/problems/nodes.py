@@ -6,9 +6,9 @@ from collections.abc import Iterator, Set
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan.features import stall_reason
+from swarmpy.plan.levels import stall_reason
 from swarmpy.plan.problems.model import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 UNDECIDED_DELAY = 2 * MINUTE
 """The delay for a node that is neither ready nor down. It is usually one or the other within seconds."""

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.plan.problems import (
-    certificates,
-    disks,
-    nodes,
-    receivers,
-    restores,
-    services,
-    snapshots,
-    traffic,
-    tunnels,
-    users,
-    volumes,
-)
+from swarmpy.features.disks.plan import problems as disks
+from swarmpy.features.notifications.plan import problems as receivers
+from swarmpy.features.routes.plan import problems as certificates
+from swarmpy.features.snapshots.plan import problems as snapshots
+from swarmpy.features.snapshots.plan import restore_problems
+from swarmpy.features.users.plan import problems as users
+from swarmpy.features.wireguard.plan import problems as tunnels
+from swarmpy.plan.problems import nodes, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
 
 Source = Callable[[Facts], Iterable[Problem]]
@@ -35,7 +30,7 @@ PROBLEMS: tuple[Source, ...] = (
     certificates.route_problems,
     certificates.identity_problems,
     snapshots.snapshot_problems,
-    restores.restore_problems,
+    restore_problems.restore_problems,
     volumes.left_volume_problems,
     users.user_problems,
     receivers.receiver_problems,

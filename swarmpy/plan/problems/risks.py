@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.features.disks.plan import logs
+from swarmpy.features.disks.plan.settings import threshold
+from swarmpy.features.snapshots.plan.exclusion import excluded_names
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.snapshots.plan.status import protections
+from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.disks import logs
-from swarmpy.plan.disks.settings import threshold
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.problems.registry import Source
-from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.snapshots.exclusion import excluded_names
-from swarmpy.plan.snapshots.schedule import settings_of
-from swarmpy.plan.snapshots.status import protections
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.divergence import Divergence, divergences
@@ -24,7 +24,7 @@ from swarmpy.plan.volumes.inference import common_volumes, separate_volumes, sta
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
 from swarmpy.plan.volumes.shared import current_copies, followed_volumes
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_MANUAL_AGE = 7 * DAY
 """How long a snapshot is recent if there is no schedule to judge it by."""

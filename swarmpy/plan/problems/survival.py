@@ -7,19 +7,19 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problems.model import Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
-from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.plan.volumes.survey import awaited_names
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_PLANS = 20
 """Plans for each loss. One plan places up to 1,000 tasks, and two or three are usual."""

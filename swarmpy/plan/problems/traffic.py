@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.objects import Service
 from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
-from swarmpy.plan.releases import history
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def error_problems(facts: Facts) -> Iterator[Problem]:

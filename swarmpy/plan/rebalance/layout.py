@@ -26,7 +26,7 @@ from swarmpy.plan.scheduler.filters import (
 )
 from swarmpy.plan.scheduler.node_set import tiebreak_key
 from swarmpy.plan.scheduler.ranking import score_node
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Branch = tuple[str, ...]
 """A node's values of the first few spread labels. At the last level, its ID follows them."""

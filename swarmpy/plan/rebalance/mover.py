@@ -25,7 +25,7 @@ from swarmpy.plan.scheduler.filters import build_node_info, rejection_reason
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 Outcome = tuple[str, str]
 """The final state of a rebalance, and its message."""

@@ -11,7 +11,7 @@ from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.rebalance.planner import held_back
 from swarmpy.plan.rebalance.progress import RUNNING, move_states
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_LISTED = 20
 

@@ -15,7 +15,7 @@ from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.scheduler.filters import is_ready
 from swarmpy.plan.volumes.mounts import is_local, requested_volume, task_volumes, volume_mounts
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def wrong_mode(service: Service) -> str:

@@ -17,7 +17,7 @@ from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.rebalance.layout import Layout, Replicas, even_out
 from swarmpy.plan.rebalance.progress import is_running, track
 from swarmpy.plan.scheduler.filters import Requirements, has_capacity, placement_requirements
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOVES = 2000
 """The most moves in one request, which must fit into a Raft entry."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import RebalanceMove, Service, Task
 from swarmpy.plan.orchestrator import moves
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 RUNNING, COMPLETED, FAILED, CANCELLED = "running", "completed", "failed", "cancelled"
 

@@ -15,7 +15,7 @@ from swarmpy.plan.scheduler.filters import (
     first_failing_filter,
     placement_requirements,
 )
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)

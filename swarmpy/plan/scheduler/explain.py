@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan import devices, features
+from swarmpy.plan import devices, levels
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import availability, tunnel_problem
 from swarmpy.plan.scheduler import constraints
@@ -24,7 +24,7 @@ from swarmpy.plan.scheduler.filters import (
     supports_platform,
     task_requirements,
 )
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 _UNITS = ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
 
@@ -188,9 +188,9 @@ def _shortage(
 
 
 def _check_version(required: Requirements, node: Node) -> list[Obstacle]:
-    if features.node_level(node.description) >= required.feature_level:
+    if levels.node_level(node.description) >= required.feature_level:
         return []
-    version = features.VERSIONS[required.feature_level]
+    version = levels.VERSIONS[required.feature_level]
     return [
         Obstacle(f"the task needs swarmpy {version} or later", f"upgrade swarmpy on node {node.hostname}", 4)
     ]

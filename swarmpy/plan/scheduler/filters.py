@@ -16,7 +16,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_re
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.platforms import architecture
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
-from swarmpy.plan import devices, features
+from swarmpy.plan import devices, levels
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
 from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.scheduler import constraints
@@ -86,7 +86,7 @@ def spec_requirements(
         volume_drivers=_volume_drivers(view),
         log_driver="" if log == "none" else log,
         encrypted=encrypted,
-        feature_level=max([feature_level, *(item.level for item in features.used_by_template(view))]),
+        feature_level=max([feature_level, *(item.level for item in levels.used_by_template(view))]),
         devices=request_of(view.container.labels),
         named=tuple(
             (named.kind, named.value)
@@ -112,9 +112,9 @@ def placement_requirements(
     """Return the full requirements for scheduling a task, including those of its networks and mode."""
     attached = task_network_ids(template, endpoint, networks.ingress)
     level = max(
-        features.JOBS.level if job else 0,
-        features.ROUTES.level if endpoint_view(endpoint).routed else 0,
-        0 if networks.node_local.isdisjoint(attached) else features.NODE_NETWORKS.level,
+        levels.JOBS.level if job else 0,
+        levels.ROUTES.level if endpoint_view(endpoint).routed else 0,
+        0 if networks.node_local.isdisjoint(attached) else levels.NODE_NETWORKS.level,
     )
     return spec_requirements(
         template, endpoint, encrypted=not networks.encrypted.isdisjoint(attached), feature_level=level
@@ -257,7 +257,7 @@ def missing_named_resources(required: Requirements, info: NodeInfo) -> list[tupl
 
 
 def _version_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
-    return not required.feature_level or features.node_level(info.node.description) >= required.feature_level
+    return not required.feature_level or levels.node_level(info.node.description) >= required.feature_level
 
 
 def _plugin_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:

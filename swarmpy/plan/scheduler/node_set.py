@@ -32,7 +32,7 @@ from swarmpy.plan.scheduler.filters import (
 )
 from swarmpy.plan.scheduler.pending import FitKey, PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
 NodeMask = int

@@ -37,7 +37,7 @@ from swarmpy.plan.scheduler.volumes import Choice, VolumePlacement
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
 from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.model.objects import Task, Volume
 from swarmpy.plan.scheduler.queue import PriorityQueue
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 Dependency = tuple[str, str]

@@ -40,7 +40,7 @@ from swarmpy.plan.volumes.mounts import (
     volume_mounts,
 )
 from swarmpy.plan.volumes.waits import Wait
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NO_ROOM = "has no room for the task (reservations, host ports or replicas per node)"
 _UNSUITABLE = "does not meet the task's constraints, platform or plugins"

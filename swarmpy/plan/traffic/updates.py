@@ -11,22 +11,22 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.commands import JudgeUpdate
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service, Task, TrafficCheck
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period
 from swarmpy.plan.orchestrator.update_failures import UPDATING
 from swarmpy.plan.orchestrator.update_index import build_update_index
-from swarmpy.plan.releases import history
 from swarmpy.plan.traffic import trend
 from swarmpy.plan.traffic.proportions import Proportion, tolerated_errors
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 AFTERWARDS = 600 * SECOND
 """How long after an update a rise is reported."""
@@ -42,7 +42,7 @@ def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]
     """Yield the services that are to be judged, each with its check, which may not be stored yet."""
     for _, service in sorted((state.indexes["service", "judged"].get("") or {}).items()):
         check = _current_check(now, state, service)
-        if check is not None and features.is_available(state, features.TRAFFIC_CHECKS):
+        if check is not None and levels.is_available(state, levels.TRAFFIC_CHECKS):
             yield service, check
 
 

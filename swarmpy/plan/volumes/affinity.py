@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.volumes import AFFINITIES, AUTO, DEFAULTS, LABEL, PREFERRED, REQUIRED, SHARED
 from swarmpy.model.objects import Service, Task, VolumeUser
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -24,7 +24,7 @@ from swarmpy.plan.volumes.mounts import (
     user_of,
     volume_mounts,
 )
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, TableChange
 
 Sharer = tuple[Service, NamedVolume]
@@ -39,7 +39,7 @@ def check_label(state: ClusterState, labels: Mapping[str, str]) -> None:
             f"invalid label {LABEL}={value}: must be auto, shared, required, preferred or none"
         )
     if value == REQUIRED:
-        features.require(state, [features.VOLUMES])  # any version can store a label, so no use is recorded
+        levels.require(state, [levels.VOLUMES])  # any version can store a label, so no use is recorded
 
 
 def check_default(state: ClusterState, labels: Mapping[str, str]) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from swarmpy.model.objects import Volume, VolumeUser
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_local, node_name
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def is_old_copy(volume: Volume, user: VolumeUser) -> bool:

@@ -10,12 +10,12 @@ from itertools import combinations
 
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import affinity_of, shared_by
 from swarmpy.plan.volumes.inference import can_meet, spreads_on_purpose, stays_at_one
 from swarmpy.plan.volumes.mounts import STACK_LABEL, is_local, mounts_volume
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ def _writers(state: ClusterState, volume: Volume) -> tuple[VolumeUser, ...]:
     """A copy that was left behind counts only where a choice against it can be recorded."""
     if volume.unwritten or volume.moved_to or not is_local(volume):
         return ()
-    is_undecided = not volume.dismissed and features.is_in_use(state, features.VOLUME_CHOICES)
+    is_undecided = not volume.dismissed and levels.is_in_use(state, levels.VOLUME_CHOICES)
     return volume.users or (volume.left_by if is_undecided else ())
 
 

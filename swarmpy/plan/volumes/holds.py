@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.slots import Slot, build_slot, new_task, retire
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Change, Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def end_hold(volume: Volume, how: str) -> Change:

@@ -19,7 +19,7 @@ from swarmpy.plan.volumes.affinity import (
 )
 from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes, user_of, volume_mounts
 from swarmpy.plan.volumes.shared import copies_for, followed_volumes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task
 from swarmpy.plan.volumes.kept import applies_to, mounted_paths
 from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NAME_IT = "mount a named volume there, or a tmpfs if the data is disposable"
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
 from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import constraints
@@ -33,7 +33,7 @@ from swarmpy.plan.volumes.shared import current_copies, follows, node_of
 from swarmpy.plan.volumes.sharing import is_same_program
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_SLOTS = 100
 """Slots whose other volumes are checked."""
@@ -41,7 +41,7 @@ MAX_SLOTS = 100
 
 def plan(_now: int, state: ClusterState) -> Plan:
     """Bring every service's shared volumes up to date."""
-    if not features.is_in_use(state, features.SHARED_VOLUMES):
+    if not levels.is_in_use(state, levels.SHARED_VOLUMES):
         return EMPTY_PLAN
     return Plan(tuple(Put(service, "its shared volumes changed") for service in outdated(state)))
 

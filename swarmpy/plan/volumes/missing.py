@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, task_volumes, volume_mounts
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def is_needed(state: ClusterState, service: Service | None, requested: NamedVolume, volume: Volume) -> bool:
@@ -55,6 +55,6 @@ def record(state: ClusterState, reports: Iterable[tuple[Task, tuple[str, ...]]])
         for volume in _needed(state, state.services.get(task.service_id), task)
         if volume.name in names and not volume.missing
     }
-    if not gone or not features.is_available(state, features.MISSING_VOLUMES):
+    if not gone or not levels.is_available(state, levels.MISSING_VOLUMES):
         return []
-    return [*features.require(state, [features.MISSING_VOLUMES]), *gone.values()]
+    return [*levels.require(state, [levels.MISSING_VOLUMES]), *gone.values()]

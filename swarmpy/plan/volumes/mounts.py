@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STACK_LABEL = "com.docker.stack.namespace"
 ANONYMOUS_LABEL = "io.swarmpy.anonymous"

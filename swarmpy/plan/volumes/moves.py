@@ -19,7 +19,7 @@ from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
 from swarmpy.plan.volumes.shared import followed_volumes
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volumes.relocation import must_leave
 from swarmpy.plan.volumes.restores import name_for
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 

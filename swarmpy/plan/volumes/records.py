@@ -18,7 +18,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import ImageVolume, Task, Volume, VolumeUser
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, shared_by
@@ -35,7 +35,7 @@ from swarmpy.plan.volumes.mounts import (
 )
 from swarmpy.plan.volumes.shared import followed_volumes, node_of
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_REMOVED_SERVICES = 20
 """Removed services that a volume remembers as users, in case they are created again."""
@@ -60,7 +60,7 @@ def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit:
     if not due:
         return EMPTY_PLAN
     try:
-        changes = features.require(state, [features.VOLUMES])
+        changes = levels.require(state, [levels.VOLUMES])
     except FailedPrecondition:
         return EMPTY_PLAN
     tasks = nsmallest(limit, due, key=attrgetter("created_at", "id"))
@@ -104,11 +104,11 @@ class _Recorder:
             is_unwritten = volume.unwritten or (
                 blank.id not in state.volumes and blank.id not in self.changed
             )
-            if features.is_in_use(state, features.VOLUME_SURVEYS):
+            if levels.is_in_use(state, levels.VOLUME_SURVEYS):
                 volume = replace(volume, unwritten=is_unwritten and not requested.writable)
             if volume.missing and task.desired is task.status.state is TaskState.RUNNING:
                 volume = replace(volume, missing=False)  # its affinity let it start empty
-            if requested.image_path and features.is_in_use(state, features.IMAGE_VOLUMES):
+            if requested.image_path and levels.is_in_use(state, levels.IMAGE_VOLUMES):
                 volume = replace(volume, kept_for=ImageVolume(task.service_name, requested.image_path))
             if is_local(volume) and not self._is_superseded(task, name):
                 volume = self._claim(task, volume, old_copy=old_copy)
@@ -183,7 +183,7 @@ class _Recorder:
 def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volume:
     service, user = state.services.get(task.service_id), user_of(task)
     writers = tuple(item for item in volume.single_writers if item in volume.users)
-    if service is None or not features.is_in_use(state, features.AUTO_AFFINITY):
+    if service is None or not levels.is_in_use(state, levels.AUTO_AFFINITY):
         return volume
     if affinity_of(state, service) != AUTO or volume.name in service.shared_names:
         writers = _without(writers, user)

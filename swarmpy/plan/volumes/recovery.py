@@ -11,7 +11,7 @@ from swarmpy.model.objects import Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_local, node_name
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_SOURCES = 4
 
@@ -58,7 +58,7 @@ def advice(state: ClusterState, lost: Volume) -> str:
 def _snapshot(state: ClusterState, lost: Volume) -> Iterator[Source]:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
-    from swarmpy.plan.snapshots import status
+    from swarmpy.features.snapshots.plan import status
 
     command = f"swarmpy snapshot restore --from {node_name(state, lost.node_id)} {lost.name}"
     if entry := status.last_good(state, status.volume_entries(state), lost):

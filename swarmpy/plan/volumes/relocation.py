@@ -18,7 +18,7 @@ from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
@@ -31,7 +31,7 @@ from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
 from swarmpy.plan.volumes.moves import choose_target, next_tasks, volumes_moving_with
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 FIRST_RETRY, MAX_RETRY = SECOND, 300 * SECOND
 """The backoff (ns) after a failed move, which doubles with each attempt."""
@@ -42,7 +42,7 @@ FAILURE_RETENTION = 60 * SECOND
 
 def plan(now: int, state: ClusterState) -> Plan:
     """Start the moves that are needed, retry those that failed, and drop those that are obsolete."""
-    if not features.is_in_use(state, features.VOLUME_MOVES):
+    if not levels.is_in_use(state, levels.VOLUME_MOVES):
         return EMPTY_PLAN
     leaving = [volume for volume in state.volumes if must_leave(state, volume)]
     needed = {volume.move.id for volume in leaving if volume.move is not None}

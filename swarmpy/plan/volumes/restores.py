@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from swarmpy.model.objects import Task, Volume, VolumeRestore
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def restore_of(volume: Volume) -> VolumeRestore:

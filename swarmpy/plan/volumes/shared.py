@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, shared_by, sharers, stays_local
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def follows(state: ClusterState, service: Service | None) -> bool:

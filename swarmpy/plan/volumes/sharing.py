@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.volumes.affinity import owners, shared_by, sharers
 from swarmpy.plan.volumes.shared import follows
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def partners(state: ClusterState, service: Service) -> Iterator[tuple[str, Service]]:

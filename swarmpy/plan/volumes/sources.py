@@ -18,7 +18,7 @@ from swarmpy.plan.volumes.mounts import node_name, tasks_using
 from swarmpy.plan.volumes.moves import volumes_moving_with
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def _slots(volume: Volume | SavedVolume) -> set[VolumeUser]:

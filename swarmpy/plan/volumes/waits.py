@@ -9,7 +9,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
 from swarmpy.plan.volumes import recovery
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
 GIVE_UP = "set --volume-affinity none if the data is disposable"

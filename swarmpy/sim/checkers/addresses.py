@@ -14,7 +14,7 @@ from swarmpy.model.objects import Network
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import MESSAGE_PENDING_ALLOCATION
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class AddressChecker(Checker):

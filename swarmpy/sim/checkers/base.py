@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 CheckFailure = tuple[str, str]
 """A violated invariant: (rule name, error message)."""

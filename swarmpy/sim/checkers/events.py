@@ -21,7 +21,7 @@ from swarmpy.sim.checkers.base import Checker, CheckFailure
 from swarmpy.sim.fakes.cluster_view import ClusterView
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runtime.loop import Process
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.node.node import Node

@@ -13,7 +13,7 @@ from swarmpy.sim.checkers.raft import RaftChecker
 from swarmpy.sim.fakes.cluster_view import ClusterView
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runtime.network import Endpoint
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MANAGER_ONLY_METHODS = ("control.submit", "control.join_raft", "logs.subscribe")
 """RPCs restricted to managers. `raft` is excluded: it is authorized by member ID, and Raft rejects removed

@@ -21,7 +21,7 @@ from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimStorage
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.runtime.network import LinkConditions
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NODE_LABEL = "com.docker.swarm.node.id"
 CHECK_INTERVAL = 0.25

@@ -19,7 +19,7 @@ from swarmpy.sim.checkers.network import agent_of, task_id_of
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.overlay import SimOverlay
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class NetworkConvergenceChecker(Checker):

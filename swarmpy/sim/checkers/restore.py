@@ -13,7 +13,7 @@ from swarmpy.sim.checkers.base import CheckFailure
 from swarmpy.sim.checkers.network import addresses_of
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SERVICE_LABEL = "com.docker.swarm.service.name"
 

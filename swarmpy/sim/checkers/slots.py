@@ -20,6 +20,7 @@ from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.sim.checkers.updates import (
     UpdateChecker,
     check_start_first,
@@ -30,8 +31,7 @@ from swarmpy.sim.checkers.updates import (
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.runtime.clock import LONGER_THAN_ANY_RUN
-from swarmpy.state.invariants import check, check_transition
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STOP_TIMEOUT_NS = 60 * 10**9
 """Minimum time that a replacement waits for its predecessor to stop, excluding drain time."""

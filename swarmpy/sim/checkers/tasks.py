@@ -24,7 +24,7 @@ from swarmpy.plan.scheduler.constraints import node_matches
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NODE_REPORT_CAUSE = "node reported"
 """Substring of a change's cause that marks it as a status report from a node."""

@@ -20,7 +20,7 @@ from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.sim.checkers.base import CheckFailure
 from swarmpy.sim.checkers.tasks import is_eligible
 from swarmpy.sim.fakes.containers import Container
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SlotKey = tuple[str, int | str]
 """(service ID, slot number), or (service ID, node ID) for a global service."""

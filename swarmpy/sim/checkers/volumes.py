@@ -12,7 +12,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class VolumeChecker:

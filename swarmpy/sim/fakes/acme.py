@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
-from swarmpy.pki import routes as pki
-from swarmpy.ports.acme import AcmeError, ChallengeType, OrderStatus
 
 LATENCY = 0.1
 """Seconds for a request, and again for its reply."""

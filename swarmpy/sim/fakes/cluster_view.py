@@ -6,7 +6,7 @@ from typing import Protocol
 
 from swarmpy.ports import ControlPlane, ReplicatedLog
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class ClusterView(Protocol):

@@ -42,8 +42,8 @@ from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.network import ChannelEnd
 
 if TYPE_CHECKING:
-    from swarmpy.ports.live_volumes import LiveVolumes
-    from swarmpy.ports.restic import Restic
+    from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+    from swarmpy.features.snapshots.port.restic import Restic
 
 LogCreatedHook = Callable[[SimMachine, str, RaftLog, StateMachine], None]
 

@@ -21,8 +21,8 @@ from swarmpy.sim.fakes.notifications import SimMessenger
 from swarmpy.sim.fakes.snapshots import SimRestic
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
-from swarmpy.sim.fakes.tunnels import SimTunnel
 from swarmpy.sim.fakes.volumes import VolumeStorage
+from swarmpy.sim.fakes.wireguard import SimTunnel
 from swarmpy.sim.runtime.clock import SimClock, SimEntropy
 from swarmpy.sim.runtime.loop import Killed, Process, SimLoop, SimStop
 from swarmpy.sim.runtime.network import SimNet

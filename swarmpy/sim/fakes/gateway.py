@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 
+from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
+from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.ports import Channel, Stream
-from swarmpy.ports.gateway import Access, Contents, Grant
-from swarmpy.ports.restic import ResticError
 
 
 class SimGateway:

@@ -6,8 +6,8 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable
 
+from swarmpy.features.notifications.port import SEND_TIMEOUT, NotificationError
 from swarmpy.model.objects import Notification
-from swarmpy.ports.notifications import SEND_TIMEOUT, NotificationError
 
 
 class SimMessenger:

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncGenerator, Mapping
 
+from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import best_host
 from swarmpy.model.routes import Backend, Certificates, ProxyConfig
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
@@ -19,7 +20,6 @@ from swarmpy.model.streams.traffic import (
     TaskTraffic,
     Versions,
 )
-from swarmpy.ports.routes import ProxyError
 
 POLL_INTERVAL = 0.1
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
+from swarmpy.features.snapshots.port.live_volumes import Writer
+from swarmpy.features.snapshots.port.restic import ResticError, Saved
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.ports.live_volumes import Writer
-from swarmpy.ports.restic import ResticError, Saved
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import VolumeStorage

@@ -24,7 +24,7 @@ from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
 from swarmpy.sim.mutants import features, membership, network, updates, volumes
 from swarmpy.sim.mutants.base import BUGS, Patch, bug
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 WRITE_TIMEOUT = 0.5
 """Virtual seconds that a mutated manager waits for a write."""

@@ -6,15 +6,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.api.users.authentication import Authenticator
+from swarmpy.features.routes.plan import certificates
+from swarmpy.features.snapshots.plan import retention
+from swarmpy.features.stacks.plan.releases import execution
+from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.users.api.authentication import Authenticator
+from swarmpy.features.wireguard.plan import admission
 from swarmpy.model.objects import Certificate, Release
-from swarmpy.plan.releases import execution
-from swarmpy.plan.releases.ledger import Ledger
-from swarmpy.plan.routes import certificates
-from swarmpy.plan.snapshots import retention
-from swarmpy.plan.tunnels import admission
 from swarmpy.sim.mutants.base import Patch, bug
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 @bug(

@@ -16,7 +16,7 @@ from swarmpy.model.objects import CanaryDecision, Service
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, HOST = "web", "shop.test"
 STEPS = "20%:6s,50%:6s"

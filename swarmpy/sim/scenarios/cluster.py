@@ -13,13 +13,13 @@ from typing import Any, NoReturn
 
 from swarmpy.adapters.raft import CorruptError, RaftLog, RaftSettings
 from swarmpy.adapters.raft.errors import DISK_FULL
+from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.manager import writer
 from swarmpy.manager.store import Store
 from swarmpy.model import codec
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.node.node import Node
-from swarmpy.plan.releases import execution
 from swarmpy.ports import (
     ControlPlane,
     InitRequest,
@@ -40,7 +40,7 @@ from swarmpy.sim.checkers.network import NetworkChecker
 from swarmpy.sim.checkers.network_convergence import NetworkConvergenceChecker
 from swarmpy.sim.checkers.raft import RaftChecker
 from swarmpy.sim.checkers.slots import SlotChecker
-from swarmpy.sim.checkers.snapshots import SnapshotEncoder
+from swarmpy.sim.checkers.state_encoding import SnapshotEncoder
 from swarmpy.sim.checkers.tasks import ContainerChecker, TaskChecker, check_resource_waits
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
@@ -52,8 +52,8 @@ from swarmpy.sim.workloads.clients import Workload
 from swarmpy.sim.workloads.features.registry import FEATURES, choose_features
 from swarmpy.sim.workloads.operator import Operator
 from swarmpy.state.changes import Batch
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.serialization import load as load_state
-from swarmpy.state.snapshot import ClusterState
 from swarmpy.streams import backup_file
 
 FORMATION_TIMEOUT = 60.0

@@ -17,7 +17,7 @@ from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, HOST = "web", "shop.test"
 GOOD = ("app", "importing", "warming", "slow")

@@ -14,13 +14,13 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND
 from swarmpy.node.node import Node
 from swarmpy.ports import ControlPlane, InitRequest, JoinRequest, RaftRole, RestoreRequest
+from swarmpy.sim.checkers import invariants
 from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
 from swarmpy.sim.fakes.environment import SimMachine, Simulation, Violation
 from swarmpy.sim.faults.nemesis import Nemesis
 from swarmpy.sim.scenarios.outcome import Outcome
 from swarmpy.sim.workloads.databases import Operation
-from swarmpy.state import invariants
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 OBSERVE_INTERVAL = 0.25
 SETTLE_TIMEOUT = 400.0

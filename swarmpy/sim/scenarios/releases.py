@@ -8,16 +8,16 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+from swarmpy.features.stacks.plan import deploy as stacks
+from swarmpy.features.stacks.plan.releases import history, rollback, steps
+from swarmpy.features.stacks.plan.releases.execution import MAX_STEPS
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Release
-from swarmpy.plan import stack as stacks
 from swarmpy.plan.orchestrator.progress import compute_progress
-from swarmpy.plan.releases import history, rollback, steps
-from swarmpy.plan.releases.execution import MAX_STEPS
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STACK = "shop"
 SERVICES = MAX_STEPS + 6

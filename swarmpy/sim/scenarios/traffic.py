@@ -14,7 +14,7 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, HOST = "web", "shop.test"
 GOOD, ERRORS, HANGS = "app", "app-500", "app-hangs"

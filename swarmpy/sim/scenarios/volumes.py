@@ -15,7 +15,7 @@ from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.sim.faults.nemesis import Nemesis
 from swarmpy.sim.scenarios.operated import SETTLE_TIMEOUT, OperatedScenario
 from swarmpy.sim.workloads.databases import APPLICATIONS, DatabaseOperator, services_of
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 FAULTS = (
     "blackout",

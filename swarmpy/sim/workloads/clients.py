@@ -27,7 +27,7 @@ from swarmpy.sim.workloads.updates import maybe_roll_back, maybe_use_failing_ima
 
 if TYPE_CHECKING:
     from swarmpy.sim.fakes.cluster_view import ClusterView
-    from swarmpy.state.snapshot import ClusterState
+    from swarmpy.state.cluster_state import ClusterState
 
 REQUEST_TIMEOUT = 15.0
 """Client request timeout, in virtual seconds."""

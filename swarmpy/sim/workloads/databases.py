@@ -13,7 +13,7 @@ from swarmpy.model.commands import CreateService, RemoveService, UpdateNode, Upd
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Service
 from swarmpy.ports import ControlPlane
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 APPLICATIONS: dict[str, tuple[list[dict[str, Any]], int]] = {
     "db": ([{"Source": "data", "Target": "/data"}, {"Source": "wal", "Target": "/wal"}], 1),

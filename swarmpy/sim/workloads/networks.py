@@ -11,7 +11,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NETWORK_NAMES = ("blue", "green", "red")
 """Few names, so that they are soon reused for new networks."""

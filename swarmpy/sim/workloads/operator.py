@@ -22,7 +22,7 @@ from swarmpy.sim.fakes.cluster_view import ClusterView
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 REQUEST_TIMEOUT = 15.0
 """Operator request timeout, in virtual seconds."""

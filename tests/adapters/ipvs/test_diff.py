@@ -22,7 +22,7 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.ipvs import IpvsBalancer, diff, drain_ipvs, kernel
 from swarmpy.adapters.ipvs.diff import MARK, NO_BACKENDS, Command, CommandType, RealServer, Service
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
-from swarmpy.adapters.linux import routes
+from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.daemon import BALANCERS, make_balancer, parser
@@ -131,7 +131,7 @@ def test_routing_with_ipv6_disabled() -> None:
     """The Engine disables IPv6 in containers without an IPv6 network. The kernel then rejects IPv6 routes."""
 
     def switch(value: str) -> None:
-        routes.write_sysctl("ipv6/conf/all/disable_ipv6", value)
+        ip_config.write_sysctl("ipv6/conf/all/disable_ipv6", value)
 
     def work() -> None:
         switch("1")

@@ -24,7 +24,7 @@ from swarmpy.pki.tokens import make_token
 from swarmpy.ports import RemoteError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.adapters.wire.conftest import CLUSTER, NodeFactory, address_of
 
 

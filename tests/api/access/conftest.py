@@ -23,12 +23,12 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from swarmpy.api.errors import error_middleware
-from swarmpy.api.routes import Request
+from swarmpy.api.router import Request
 from swarmpy.cli.main import main
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Blob, Image, User
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports.audit import current_caller, current_user
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from swarmpy.api.routes import Target
+from swarmpy.api.router import Target
 from swarmpy.plan.admission.declaration import Permission
 from swarmpy.plan.commands import COMMANDS
 from tests.api.conftest import Rig

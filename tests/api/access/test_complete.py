@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from msgspec import inspect
 
-from swarmpy.api.access import routes
-from swarmpy.api.routes import Target
+from swarmpy.api.access import targets
+from swarmpy.api.router import Target
 from swarmpy.model import grants
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec
@@ -18,7 +18,7 @@ from tests.conventions import ROOT
 
 
 def test_targets() -> None:
-    assert set(Target) ^ routes.CHECKS.keys() == set(), "see CHECKS in swarmpy/api/access/routes.py"
+    assert set(Target) ^ targets.CHECKS.keys() == set(), "see CHECKS in swarmpy/api/access/targets.py"
 
 
 def test_permissions() -> None:

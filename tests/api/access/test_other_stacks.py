@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import Role
@@ -17,7 +18,6 @@ from swarmpy.plan.access.admission import admit
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.network.tables import build_table
-from swarmpy.plan.routes.catalog import cluster_routes
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import STACK, container, service
 from tests.api.access.test_specs import ROUTES, label, port, task

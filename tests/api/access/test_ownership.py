@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases import execution, steps
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import InvalidArgument, PermissionDenied
 from swarmpy.model.grants import KINDS
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import compact_json
-from swarmpy.plan.releases import execution, steps
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import (
     CREDENTIALS,

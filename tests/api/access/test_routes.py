@@ -14,7 +14,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from swarmpy.api.routes import Route
+from swarmpy.api.router import Route
 from swarmpy.api.server import ApiServer
 from swarmpy.model.streams.task_access import Reply
 from swarmpy.plan.access.roles import actions_of

@@ -3,8 +3,8 @@
 import asyncio
 import json
 
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.labels import dependencies
-from swarmpy.plan.stack import NAMESPACE_LABEL
 
 
 def stack(image):

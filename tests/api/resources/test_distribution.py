@@ -7,7 +7,7 @@ import json
 import pytest
 from aiohttp import web
 
-from swarmpy.api.resources.images import _keep_arm_off_x86
+from swarmpy.features.images.api.handlers import _keep_arm_off_x86
 from swarmpy.model.commands import CreateService, RecordImage
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Image

@@ -13,14 +13,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from swarmpy.adapters.images.archive import unpack
-from swarmpy.adapters.images.store import FileBlobStore
 from swarmpy.api.context import shielded
-from swarmpy.api.images.push import Push
+from swarmpy.features.images import streams as image_transfer
+from swarmpy.features.images.adapter.archive import unpack
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.api.push import Push
+from swarmpy.features.images.port import ImagePorts
 from swarmpy.model.lifecycle import Role
-from swarmpy.ports.images import ImagePorts
 from swarmpy.state.changes import Put
-from swarmpy.streams import image_transfer
 from tests.adapters.test_image_archive import export
 from tests.plan.harness import make_node
 from tests.plan.test_images import Cluster

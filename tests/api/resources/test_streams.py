@@ -13,8 +13,8 @@ from swarmpy.api.resources.logs import format_lines, mux_frame
 from swarmpy.model.objects import Service
 from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Delete, Put
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.serialization import load, save
-from swarmpy.state.snapshot import ClusterState
 from tests.api.conftest import SPEC, Rig
 from tests.api.fakes import FakeControl
 

@@ -14,8 +14,8 @@ import pytest
 
 from swarmpy.client.errors import CommandError
 from swarmpy.client.tcp import Address, Managers
+from swarmpy.features.users import pki
 from swarmpy.model import user_tokens
-from swarmpy.pki import users as pki
 from tests.api.users.conftest import USERS, Remote, read_to_end
 
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.api.users.acceptor import Acceptor, listen
-from swarmpy.api.users.settings import ListenerSettings
+from swarmpy.features.users.api.acceptor import Acceptor, listen
+from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.specs import SECOND
 from swarmpy.state.serialization import save

@@ -13,9 +13,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from swarmpy.adapters.images.store import FileBlobStore
+from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.port import ImagePorts
 from swarmpy.plan import images
-from swarmpy.ports.images import ImagePorts
 from tests.adapters.test_image_archive import LAYERS, export
 from tests.api.users.conftest import Remote, head
 

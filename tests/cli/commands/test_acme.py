@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.pki import routes as pki
+from swarmpy.features.routes import pki
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 

@@ -1,7 +1,7 @@
 """When a wait for a held service ends."""
 
 from swarmpy.cli.commands.service.dependencies import STALL_TIMEOUT
-from swarmpy.cli.commands.service.rollout import RolloutProgress
+from swarmpy.cli.commands.service.waiting.rollout import RolloutProgress
 
 
 def test_only_an_uninterrupted_stall_ends_the_wait():

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from swarmpy.cli.commands.service.image_registry import resolve_image
-from swarmpy.cli.commands.stack.deploy import IMAGE_LABEL, _pin_images
 from swarmpy.client.api import Client
+from swarmpy.features.stacks.cli.deploy import IMAGE_LABEL, _pin_images
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.service import drop_stale_platforms
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.commands.stack import deploy
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
+from swarmpy.features.stacks.cli import deploy
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 

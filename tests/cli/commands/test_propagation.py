@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.cli.commands import propagation
-from swarmpy.cli.commands.service.outcome import OutcomeReporter, outages_first
+from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, outages_first
 from swarmpy.cli.format import task_logs
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client import outage

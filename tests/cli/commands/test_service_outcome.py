@@ -8,8 +8,8 @@ import shlex
 
 import pytest
 
-from swarmpy.cli.commands.service.outcome import OutcomeReporter
-from swarmpy.cli.commands.service.progress import ServiceProgress
+from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter
+from swarmpy.cli.commands.service.waiting.progress import ServiceProgress
 from swarmpy.cli.format.progress import ProgressWriter
 from swarmpy.cli.format.task_logs import last_log_lines
 from swarmpy.client.api import Client

@@ -17,7 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.commands.service.logs import parse_since
-from swarmpy.cli.commands.service.progress import ServiceProgress
+from swarmpy.cli.commands.service.waiting.progress import ServiceProgress
 from swarmpy.cli.format.progress import ProgressWriter, render_bar
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
@@ -94,7 +94,7 @@ def test_the_wait_outlasts_the_monitor_period_while_requests_are_judged(
     spec = {"Name": "a", "TaskTemplate": {}, "Mode": {"Replicated": {"Replicas": 1}}}
     daemon.cluster.services[daemon.cluster.create(spec)["ID"]]["UpdateStatus"] = {"State": "updating"}
     status = {"update": {"state": "updating", "judging": "3 of 9 requests failed"}}
-    monkeypatch.setattr("swarmpy.cli.commands.service.progress.read_status", lambda *_: status)
+    monkeypatch.setattr("swarmpy.cli.commands.service.waiting.progress.read_status", lambda *_: status)
     stream, clock = io.StringIO(), iter(range(1000))
     watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
     client = Client(daemon.host)

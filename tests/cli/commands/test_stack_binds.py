@@ -4,7 +4,7 @@ import base64
 import os
 
 from swarmpy import compose
-from swarmpy.cli.commands.stack.binds import describe
+from swarmpy.features.stacks.cli.binds import describe
 
 
 def test_only_small_read_only_files_inside_the_project_are_read(tmp_path):

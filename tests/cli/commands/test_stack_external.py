@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy import compose
-from swarmpy.cli.commands.stack.external import check_networks
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.features.stacks.cli.external import check_networks
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.cli.commands.service import rollout as progress
-from swarmpy.cli.commands.service.rollout import RolloutProgress
-from swarmpy.cli.commands.stack import report
+from swarmpy.cli.commands.service.waiting import rollout as progress
+from swarmpy.cli.commands.service.waiting.rollout import RolloutProgress
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.parser.structured_values import parse_file_reference
+from swarmpy.features.stacks.cli import report
 
 STARTING = {
     "job": False, "total": 1, "running": 0, "completed": 0, "finished": 0, "converged": False, "gave_up": False,

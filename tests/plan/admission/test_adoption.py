@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Attachment, Secret, Task, TaskStatus
 from swarmpy.plan import images
 from swarmpy.ports import Body
-from swarmpy.state import invariants
+from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import START, make_node, spec
 from tests.plan.test_images import A, Cluster

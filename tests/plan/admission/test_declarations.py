@@ -12,7 +12,7 @@ from swarmpy.plan.admission import leader
 from swarmpy.plan.admission.declaration import CommandTable, Compound, Declaration
 from swarmpy.plan.commands import COMMANDS
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.conventions import ROOT
 
 STATE = ClusterState().with_changes([Put(User(id="ci", name="ci", role="deployer", stacks=("shop",)))], at=1)

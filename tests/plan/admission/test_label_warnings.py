@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.plan import stack
+from swarmpy.features.stacks.plan import deploy
 from swarmpy.plan.admission import label_warnings
 from tests.plan.admission.test_placement import create
 from tests.plan.harness import PlanHarness, make_node, spec
@@ -29,7 +29,7 @@ def test_a_label_without_effect_gets_a_warning(kind, name, advice):
     (warning,) = create(stage, text)
     assert f"{kind} label io.swarmpy.{name} " in warning
     assert advice in warning
-    (step,) = stack.plan(stage.now, stage.state, stack.Stack("s", services=((text, ""),)), "seed")
+    (step,) = deploy.plan(stage.now, stage.state, deploy.Stack("s", services=((text, ""),)), "seed")
     assert step.warnings == (warning,)
 
 

@@ -46,7 +46,7 @@ from swarmpy.plan.admission import cluster, network, service
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator import ports as published
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NOW = 1_700_000_000_000_000_000
 CLUSTER = Cluster(id="c" * 25, address_pools=("10.0.0.0/8",), subnet_size=24)

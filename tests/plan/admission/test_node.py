@@ -23,7 +23,7 @@ from swarmpy.model.specs import Port
 from swarmpy.plan.admission import cluster, node, tasks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NOW = 1_000_000_000_000
 

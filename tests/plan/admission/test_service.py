@@ -24,7 +24,7 @@ from swarmpy.model.errors import (
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.plan.admission import service
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 NOW = 1_700_000_000_000_000_000
 KEY = "s" * 25

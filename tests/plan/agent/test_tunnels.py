@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.wireguard.plan import endpoints as p
 from swarmpy.model.network.tunnels import TunnelConfig, TunnelPeer, WireGuard
-from swarmpy.plan.agent.network import tunnels as p
 
 LAN, PUBLIC, NEW = "192.168.1.6:51820", "203.0.113.9:4000", "203.0.113.77:4000"
 PEER = TunnelPeer(

@@ -14,8 +14,8 @@ from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import MESSAGE_PENDING_ALLOCATION
 from swarmpy.plan.network import tables
 from swarmpy.plan.pipeline import reconcile
+from swarmpy.sim.checkers.invariants import check_transition
 from swarmpy.state.changes import Put
-from swarmpy.state.invariants import check_transition
 from tests.plan.harness import PlanHarness, make_node, spec
 
 

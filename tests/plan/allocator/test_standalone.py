@@ -13,8 +13,8 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network import attachments as p
 from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, OPTION_PREFIX
 from swarmpy.plan.network import tables
+from swarmpy.sim.checkers.invariants import check
 from swarmpy.state import serialization
-from swarmpy.state.invariants import check
 from tests.plan.harness import PlanHarness, make_node, spec
 
 

@@ -5,6 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.limits import MAX_REPLICAS
@@ -16,7 +17,6 @@ from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.local_tables import SandboxTables, desired_mesh, mesh_suffices
 from swarmpy.plan.agent.network.probes import exclude_lost_peers
 from swarmpy.plan.network import tables
-from swarmpy.plan.routes.proxy import proxy_config
 from swarmpy.state.changes import Put
 from tests.plan.harness import make_node
 from tests.plan.test_routes import Cluster, publishing

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.notifications.plan.messages import alarm
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.diagnostics.failures import find_failing, open_failures, update_failures
 from swarmpy.plan.diagnostics.outages import outage_of
-from swarmpy.plan.features import FEATURE_LEVEL
-from swarmpy.plan.notifications.messages import alarm
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put

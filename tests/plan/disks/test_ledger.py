@@ -7,10 +7,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import ledger as books
+from swarmpy.features.disks.plan.ledger import CacheRecord, EngineImage, Ledger
+from swarmpy.features.disks.plan.needs import image_key
 from swarmpy.model.images import engine_tag
-from swarmpy.plan.disks import ledger as books
-from swarmpy.plan.disks.ledger import CacheRecord, EngineImage, Ledger
-from swarmpy.plan.disks.needs import image_key
 
 
 def image(letter: str, *tags: str, **fields) -> EngineImage:

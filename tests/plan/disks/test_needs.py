@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import needs
 from swarmpy.model import commands as c
 from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.objects import Canary, DependencyHold, ReleaseSpec
-from swarmpy.plan.disks import needs
 from swarmpy.state.changes import Put
 from tests.plan.harness import spec
 from tests.plan.test_images import A, B, C, Cluster

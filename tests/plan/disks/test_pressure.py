@@ -6,10 +6,10 @@ import random
 
 import pytest
 
+from swarmpy.features.disks.plan import pressure
 from swarmpy.model.disks import FILLING, FULL, INODES, DiskPressure
 from swarmpy.model.streams.disks import ENGINE, STATE, DiskUsage
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.disks import pressure
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 
 NEARLY_FULL = DiskPressure(FULL, "/var/lib/docker")

@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.disks.plan import logs, settings
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -16,7 +17,6 @@ from swarmpy.model.objects import User
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan.access.view import View
 from swarmpy.plan.agent.tasks.container import create_body
-from swarmpy.plan.disks import logs, settings
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
 from tests.plan.harness import spec

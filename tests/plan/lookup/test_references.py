@@ -9,7 +9,7 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus
 from swarmpy.plan.lookup import references
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STATUSES = {
     "ready": NodeStatus(state=NodeState.READY, address="10.0.0.1"),

@@ -11,7 +11,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, Service, Task, TaskStatus
 from swarmpy.plan.lookup.task_targets import by_container, resolve
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def task(key: str, service: str, slot: int, node: str = "n1", state: str = "RUNNING", **more) -> Task:

@@ -23,7 +23,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, tables
 from swarmpy.plan.network.diagnostics import DiagnosticInput
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.agent.test_network import ME, OTHER, endpoint, mesh, table
 from tests.plan.harness import PlanHarness, make_node, spec
 

@@ -22,7 +22,7 @@ from swarmpy.model.objects import NodeDescription
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, host_conflicts
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import START, PlanHarness, make_cluster, make_node, spec
 
 ADDRESSES = (HostAddress("eth0", "192.0.2.1"), HostAddress("eth1", "198.51.100.1"))

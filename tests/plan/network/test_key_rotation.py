@@ -18,7 +18,7 @@ from swarmpy.plan.network import key_rotation, tables
 from swarmpy.plan.types import run_to_completion
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 HOUR = 3600 * SECOND

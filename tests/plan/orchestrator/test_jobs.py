@@ -11,7 +11,7 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator.progress import compute_progress, has_exhausted_restarts
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.state.invariants import check
+from swarmpy.sim.checkers.invariants import check
 from tests.plan.harness import PlanHarness, make_node, spec
 
 

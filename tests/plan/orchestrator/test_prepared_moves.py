@@ -7,7 +7,7 @@ import pytest
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator import moves
 from tests.plan.harness import PlanHarness, make_node
 from tests.plan.orchestrator.test_drainer import IN_ZONE, ORDERS, ZONE, checked_planner, starting, web

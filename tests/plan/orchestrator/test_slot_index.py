@@ -15,7 +15,7 @@ from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update_index import UpdateIndex, build_update_index
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import make_node, spec
 
 NODES = ("node-a", "node-b", "node-c")

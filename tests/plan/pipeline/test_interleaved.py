@@ -23,7 +23,7 @@ from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Change
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import GIB, SECOND, PlanHarness, make_cluster, make_node, spec
 
 pytestmark = pytest.mark.usefixtures("small_tables_are_large")

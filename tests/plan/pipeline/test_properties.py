@@ -35,9 +35,9 @@ from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import task_requirements
+from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Delete
-from swarmpy.state.invariants import check, check_transition
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 

@@ -7,7 +7,7 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.pipeline.reconcile import coalesce
 from swarmpy.state.changes import Delete, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import SECOND, START, PlanHarness, make_node, spec
 
 

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
 from swarmpy.model.labels.snapshots import VOLUME_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
@@ -12,7 +13,6 @@ from swarmpy.plan.problems.model import DAY
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS, unsaved_volumes
 from swarmpy.plan.problems.services import StatusCache
-from swarmpy.plan.snapshots.status import protections
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of

@@ -9,8 +9,13 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.agent.certificates import CertificateCache
-from swarmpy.manager.dispatcher.certificates import CertificateFeed, updates
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.agent.certificates import CertificateCache
+from swarmpy.features.routes.leader.certificate_feed import CertificateFeed, updates
+from swarmpy.features.routes.plan import certificates, orders
+from swarmpy.features.routes.plan.catalog import cluster_routes
+from swarmpy.features.routes.plan.certificate_status import certificate_status
+from swarmpy.features.routes.plan.orders import DAY, HOUR, MINUTE
 from swarmpy.model import commands as c
 from swarmpy.model.acme import DEFAULT_DIRECTORY
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
@@ -18,13 +23,8 @@ from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
-from swarmpy.pki import routes as pki
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.commands import COMMANDS
-from swarmpy.plan.routes import certificates, orders
-from swarmpy.plan.routes.catalog import cluster_routes
-from swarmpy.plan.routes.certificate_status import certificate_status
-from swarmpy.plan.routes.orders import DAY, HOUR, MINUTE
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.plan.harness import START, PlanHarness, make_node, spec

@@ -12,7 +12,7 @@ from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.diagnostics.drain_progress import departures
-from swarmpy.plan.features import FEATURE_LEVEL
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.update_failures import fail_update
 from swarmpy.state.changes import Put

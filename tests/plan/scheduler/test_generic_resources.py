@@ -13,7 +13,7 @@ from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.template import NodeContext
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.plan.harness import PlanHarness, make_node, spec
 
 ENGINE = [

@@ -4,7 +4,17 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.api.errors import HttpError
-from swarmpy.api.snapshots.settings import Update, updated
+from swarmpy.features.snapshots.api.settings import Update, updated
+from swarmpy.features.snapshots.plan import (
+    admission,
+    isolation,
+    retention,
+    schedule,
+    selection,
+    status,
+    verification,
+)
+from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordSnapshot
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import (
@@ -19,13 +29,10 @@ from swarmpy.model.objects import (
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
-from swarmpy.plan.admission import snapshots as admission
 from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.problems.model import Facts
-from swarmpy.plan.problems.snapshots import snapshot_problems
-from swarmpy.plan.snapshots import isolation, retention, schedule, selection, status, verification
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 HOUR = 3600 * SECOND
 NOON = 500_004 * HOUR

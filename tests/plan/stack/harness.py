@@ -4,10 +4,11 @@ import json
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.lifecycle import Role, TaskState, holds_resources
 from swarmpy.model.streams.bind_sources import INSPECT
-from swarmpy.plan import features, stack
+from swarmpy.plan import levels
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.commands import COMMANDS
 from swarmpy.state.changes import Put
@@ -16,7 +17,7 @@ from tests.plan.harness import PlanHarness, make_node
 LABELS = {stack.NAMESPACE_LABEL: "s"}
 
 
-def node(name, level=features.FEATURE_LEVEL, **fields):
+def node(name, level=levels.FEATURE_LEVEL, **fields):
     role = Role.MANAGER if name.startswith("m") else Role.WORKER
     return make_node(name, role=role, feature_level=level, features=("encryption",), **fields)
 
@@ -64,7 +65,7 @@ class StackHarness(PlanHarness):
                 path: self.sources.get(one.hostname, {}).get(path, stack.model.Source()) for path in paths
             }
             for one in ready
-            if features.node_level(one.description) >= INSPECT.level
+            if levels.node_level(one.description) >= INSPECT.level
         }
         volumes = {task.id: self.image_volumes for task in self.state.tasks}
         survey = stack.Survey(sources, local_node="node-m1", image_volumes=volumes)

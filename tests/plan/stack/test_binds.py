@@ -7,11 +7,11 @@ import re
 
 import pytest
 
+from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.scheduler.placement import MISSING_SOURCE
-from swarmpy.plan.stack import Bind, Stack, StackError
 from swarmpy.state.changes import Put
 from tests.plan.stack.harness import StackHarness, node, service
 

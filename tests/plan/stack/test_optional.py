@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 from swarmpy import compose
+from swarmpy.features.stacks.plan import deploy
+from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import User
-from swarmpy.plan import stack
 from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.stack.model import optional_key_ids
 from swarmpy.state.changes import Put
 from tests.plan.stack.harness import StackHarness, node, service
 
@@ -31,10 +31,10 @@ class Stage(StackHarness):
         services = {name: {"image": "app:1"} | body for name, body in services.items()}
         self.file.write_text(json.dumps({"services": services} | document))
         loaded = compose.convert(compose.load([str(self.file)], environ={}), "s")
-        optional = {} if old else msgspec.convert(loaded.optional, dict[str, stack.OptionalKeys])
+        optional = {} if old else msgspec.convert(loaded.optional, dict[str, deploy.OptionalKeys])
         specs = tuple((json.dumps(spec), "") for spec in loaded.services)
         networks = tuple(map(json.dumps, loaded.networks))
-        wanted = stack.Stack("s", networks, (), specs, optional=optional, known_keys=self.known, user=user)
+        wanted = deploy.Stack("s", networks, (), specs, optional=optional, known_keys=self.known, user=user)
         self.last = self.steps(wanted)
         for step in (step for step in self.last if step.command):
             self.submit(step.command)
@@ -189,8 +189,8 @@ def test_platform_limits_placement(mixed):
 
 def test_platform_chooses_the_node_of_a_new_directory(mixed):
     mounts = [{"Type": "bind", "Source": "/x", "Target": "/x"}]
-    optional = {"db": stack.OptionalKeys(platform="linux/arm64")}
-    mixed.deploy(service("db", mounts=mounts), binds={"/x": stack.Bind(create=True)}, optional=optional)
+    optional = {"db": deploy.OptionalKeys(platform="linux/arm64")}
+    mixed.deploy(service("db", mounts=mounts), binds={"/x": deploy.Bind(create=True)}, optional=optional)
     assert mixed.nodes_of("db") == ["w1"]
 
 
@@ -243,7 +243,7 @@ def test_route_that_serves_on_the_images_port_stays_there(stage):
 
 
 def test_published_port_of_the_proxy_is_to_be_removed(stage):
-    with pytest.raises(stack.StackError, match=r"remove it from `ports`.*route has port=8000"):
+    with pytest.raises(deploy.StackError, match=r"remove it from `ports`.*route has port=8000"):
         stage.up({"web": {"x-routes": "a.test", "ports": ["80:8000"]}})
 
 

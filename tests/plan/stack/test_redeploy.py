@@ -7,12 +7,12 @@ import re
 import msgspec
 import pytest
 
-from swarmpy.api.stacks.handlers import render_step
-from swarmpy.cli.commands.stack import report
+from swarmpy.features.stacks.api.handlers import render_step
+from swarmpy.features.stacks.cli import report
+from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL, StackError
 from swarmpy.model.commands import CreateFile, CreateService, RemoveService
 from swarmpy.model.kinds import REGISTRY, SECRET
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.stack import NAMESPACE_LABEL, StackError
 from tests.plan.stack.harness import StackHarness, file, network, service
 
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}

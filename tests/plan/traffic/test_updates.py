@@ -7,17 +7,17 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.agent.task_traffic import TaskHistory
+from swarmpy.features.stacks.plan import deploy
+from swarmpy.features.stacks.plan.releases import history, rollback
 from swarmpy.model import commands as c
 from swarmpy.model.errors import OutOfSequence
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
-from swarmpy.plan import stack
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.traffic import error_problems
-from swarmpy.plan.releases import history, rollback
 from swarmpy.plan.traffic.updates import UpdateJudge, due
 from tests.plan.stack.harness import node, service
 from tests.plan.test_releases import Releases
@@ -56,7 +56,7 @@ class Site(Releases):
         return self.state.service_named("web")
 
     def begin(self, *services, atomic=False):
-        self.start(self.steps(stack.Stack("s", services=services)), source="deploy", atomic=atomic)
+        self.start(self.steps(deploy.Stack("s", services=services)), source="deploy", atomic=atomic)
 
     def finish(self):
         """Run until no release does, and return the seconds that it took."""

@@ -7,19 +7,19 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.plan import stack as stacks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volumes import survey
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.moves import startable_moves
+from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
-from swarmpy.state.invariants import check, check_transition
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.api.render import service_status
+from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan import stack as stacks
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.copies import is_superseded

@@ -5,11 +5,11 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.volumes import LEAVE_LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan import stack as stacks
 from tests.plan.harness import spec
 from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, worker
 from tests.plan.volumes.test_kept import NAME, cache, report

@@ -7,18 +7,18 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan import restore_planner, status
+from swarmpy.features.snapshots.plan.cluster_restore import prepare
+from swarmpy.features.snapshots.plan.restore_problems import restore_problems
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.cluster.restore import restore
-from swarmpy.plan.cluster.snapshot_restore import prepare
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.model import Facts
-from swarmpy.plan.problems.restores import restore_problems
-from swarmpy.plan.snapshots import status
-from swarmpy.plan.volumes import restore_planner, sources
+from swarmpy.plan.volumes import sources
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.changes import Put

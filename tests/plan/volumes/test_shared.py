@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.api import render
+from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.volumes import LABEL, LEAVE_LABEL
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.plan import stack as stacks
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes

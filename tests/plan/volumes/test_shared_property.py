@@ -9,12 +9,12 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import VolumeRestore
 from swarmpy.model.streams.image_volumes import ImageVolumes
-from swarmpy.plan import stack as stacks
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import planner as rebalancer

@@ -6,11 +6,11 @@ import logging
 
 import pytest
 
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model import commands as c
 from swarmpy.model.labels import routes
 from swarmpy.model.specs import SECOND
-from swarmpy.pki import routes as pki
-from swarmpy.ports.acme import AcmeError
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness
 

@@ -15,7 +15,7 @@ from swarmpy.plan.agent.tasks import shutdown
 from swarmpy.plan.nodes import status
 from swarmpy.sim.fakes.containers import Behaviour, Container
 from swarmpy.sim.faults.base import take_down
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.node.test_broken_log import ClusterHarness
 
 STOP_TIME, GRACE = 75.0, 90

@@ -17,10 +17,10 @@ from swarmpy.model.specs import SECOND
 from swarmpy.node import record
 from swarmpy.node.node import Node
 from swarmpy.ports import RaftRole, RestoreRequest
+from swarmpy.sim.checkers import invariants
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.environment import SimMachine
-from swarmpy.state import invariants
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 from tests.sim.scenarios.test_membership import roles, running_tasks, until
 from tests.sim.scenarios.test_two_clusters import SplitBrain, run_scenario
 

@@ -12,11 +12,11 @@ import pytest
 
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import features
+from swarmpy.plan import levels
 from swarmpy.ports import RaftRole
+from swarmpy.sim.checkers import invariants
 from swarmpy.sim.checkers.restore import SERVICE_LABEL, RestoreChecker
 from swarmpy.sim.fakes.containers import Behaviour, Container
-from swarmpy.state import invariants
 from tests.sim.scenarios.test_membership import roles, until
 from tests.sim.scenarios.test_restore import Disaster, run
 
@@ -234,7 +234,7 @@ def test_machine_that_lost_only_its_state_directory_keeps_its_node_and_container
 
 def test_invariant_fails_without_adoption(monkeypatch: pytest.MonkeyPatch) -> None:
     """This is also what happens to the containers of a worker that runs an older version."""
-    monkeypatch.setattr(features, "ADOPTION", features.Feature("", features.FEATURE_LEVEL + 1))
+    monkeypatch.setattr(levels, "ADOPTION", levels.FeatureGate("", levels.FEATURE_LEVEL + 1))
 
     async def scene(it: Disaster) -> None:
         play = Scene(it)

@@ -6,12 +6,12 @@ from contextlib import aclosing
 
 import pytest
 
+from swarmpy.features.routes.streams import AccessLog
 from swarmpy.model import commands as c
 from swarmpy.model.labels import routes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.access_log import AccessLogRequest, Selector
 from swarmpy.sim.workloads.clients import service_spec
-from swarmpy.streams.access_log import AccessLog
 from tests.sim.scenarios.test_certificates import MANAGERS, Routed
 
 HOST = "shop.test"

@@ -9,7 +9,6 @@ from contextlib import nullcontext
 
 from swarmpy.cli.commands.backup.passphrase import passphrase_header
 from swarmpy.cli.commands.backup.report import describe, next_steps, restore_query
-from swarmpy.cli.commands.snapshots.table import CREDENTIAL_FLAGS
 from swarmpy.cli.commands.swarm.handlers import (
     connect_or_start_daemon,
     report_interrupted,
@@ -19,6 +18,7 @@ from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.features.snapshots.cli.table import CREDENTIAL_FLAGS
 
 _CHECKSUM_BYTES = 32
 _CHUNK_BYTES = 1 << 18
@@ -48,7 +48,7 @@ def backup(parsed: ParsedArgs) -> int:
 def restore(parsed: ParsedArgs) -> int:
     """Restore a cluster from a backup or a snapshot, or only verify that."""
     if parsed.has("from-snapshot"):
-        from swarmpy.cli.commands.backup.snapshots import restore_cluster
+        from swarmpy.features.snapshots.cli.restore import restore_cluster
 
         if parsed.args or parsed.has("passphrase-file"):
             raise CommandError("--from-snapshot takes no backup file and no passphrase: use --password-file")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.snapshots.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 from swarmpy.cli.commands.swarm.table import ADDRESS_FLAGS, AVAILABILITY
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, STRING
+from swarmpy.features.snapshots.cli.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 
 PASSPHRASE_FILE = Flag(
     "passphrase-file", STRING, 'Read the passphrase from the first line of a file ("-" for stdin)'

@@ -63,7 +63,7 @@ def create(parsed: ParsedArgs) -> int:
 
 def update(parsed: ParsedArgs) -> int:
     """Store new content and wait for the services that use it. Fails if any of their updates fails."""
-    from swarmpy.cli.commands.service.rollout import wait_for_services
+    from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 
     kind, (name, path) = _kind(parsed), parsed.args
     client = Client(parsed.host)

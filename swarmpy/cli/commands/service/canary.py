@@ -6,8 +6,8 @@ import time
 from typing import Any
 
 from swarmpy.cli.commands.propagation import wait_for_nodes
-from swarmpy.cli.commands.service.outcome import read_status
-from swarmpy.cli.commands.service.rollout import wait_for_services
+from swarmpy.cli.commands.service.waiting.outcome import read_status
+from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs

@@ -56,8 +56,11 @@ def create(parsed: ParsedArgs) -> int:
         warn(warning)
     echo(response["ID"])
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.port_conflicts import publishes_ports, warn_of_late_conflicts
-        from swarmpy.cli.commands.service.progress import wait_for_service
+        from swarmpy.cli.commands.service.waiting.port_conflicts import (
+            publishes_ports,
+            warn_of_late_conflicts,
+        )
+        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 
         with warn_of_late_conflicts(client, [response["ID"]] if publishes_ports(spec) else [], warnings):
             wait_for_service(client, response["ID"], quiet=parsed.get_bool("quiet"))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from swarmpy.cli.commands.service.outcome import read_status
-from swarmpy.cli.commands.service.progress import wait_for_service
+from swarmpy.cli.commands.service.waiting.outcome import read_status
+from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 from swarmpy.cli.format.human import go_duration, parse_timestamp, short_id
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs

@@ -6,7 +6,7 @@ import re
 from functools import partial
 from typing import Any
 
-from swarmpy.cli.commands.service.outcome import idle_rollback_warning, paused_update_warning
+from swarmpy.cli.commands.service.waiting.outcome import idle_rollback_warning, paused_update_warning
 from swarmpy.cli.format.human import display_image, escape_control, natural_sort_key, short_id
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -269,7 +269,7 @@ def scale(parsed: ParsedArgs) -> int:
         except CommandError as error:
             failures.append(f"{reference}: {error.message}")
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.progress import wait_for_service
+        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 
         for reference in scaled:
             try:
@@ -289,7 +289,7 @@ def rollback(parsed: ParsedArgs) -> int:
     send_update(client, service, {"rollback": "previous"})
     echo(reference)
     if not parsed.get_bool("detach"):
-        from swarmpy.cli.commands.service.progress import wait_for_service
+        from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 
         wait_for_service(client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=True)
     return 0

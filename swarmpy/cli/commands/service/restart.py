@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.cli.commands.service.outcome import paused_update_warning
-from swarmpy.cli.commands.service.progress import wait_for_service
+from swarmpy.cli.commands.service.waiting.outcome import paused_update_warning
+from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment

@@ -15,11 +15,6 @@ from swarmpy.cli.commands.service.flags import update_flags
 from swarmpy.cli.commands.service.handlers import send_update
 from swarmpy.cli.commands.service.label_flags import apply_label_flags
 from swarmpy.cli.commands.service.list_warnings import list_edit_warnings, resource_kind
-from swarmpy.cli.commands.service.port_conflicts import (
-    publishes_ports,
-    read_conflicts,
-    warn_of_late_conflicts,
-)
 from swarmpy.cli.commands.service.secrets_configs import apply_secret_config_flags
 from swarmpy.cli.commands.service.spec import (
     Spec,
@@ -28,6 +23,11 @@ from swarmpy.cli.commands.service.spec import (
     ensure_section,
     get_field,
     set_field,
+)
+from swarmpy.cli.commands.service.waiting.port_conflicts import (
+    publishes_ports,
+    read_conflicts,
+    warn_of_late_conflicts,
 )
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
@@ -108,7 +108,7 @@ def update(parsed: ParsedArgs) -> int:
 
 
 def _wait(client: Client, reference: str, spec: Spec, parsed: ParsedArgs) -> None:
-    from swarmpy.cli.commands.service.progress import wait_for_service
+    from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 
     rolled_back = wait_for_service(
         client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")

@@ -11,7 +11,7 @@ from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str, slot: Slot | None) -> Plan:

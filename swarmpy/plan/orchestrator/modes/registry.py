@@ -17,7 +17,7 @@ from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class Mode(ABC):

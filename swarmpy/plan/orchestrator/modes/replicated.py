@@ -14,7 +14,7 @@ from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.mounts import is_local, requested_volume, volume_mounts
 from swarmpy.state.changes import Change, Put
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 MAX_SLOTS_PER_PLAN = 1000
 """Maximum slots added to or removed from a service per plan; the next plan continues immediately. A batch

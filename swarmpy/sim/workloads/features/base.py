@@ -14,7 +14,7 @@ from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.operator import Operator
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class Feature(Checker):

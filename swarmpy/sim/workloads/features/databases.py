@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from swarmpy.features.snapshots.streams.repository import manifests
 from swarmpy.model import commands as c
 from swarmpy.model.objects import Node, Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Manifest
@@ -20,8 +21,7 @@ from swarmpy.sim.fakes.snapshots import frozen_containers
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.features.base import Feature
 from swarmpy.sim.workloads.operator import Operator
-from swarmpy.state.snapshot import ClusterState
-from swarmpy.streams.snapshot_repository import manifests
+from swarmpy.state.cluster_state import ClusterState
 
 SERVICE, VOLUME = "db", "data"
 WRITE_INTERVAL = 0.25

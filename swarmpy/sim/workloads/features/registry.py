@@ -8,8 +8,8 @@ from swarmpy.sim.workloads.features.base import Feature
 from swarmpy.sim.workloads.features.databases import Databases
 from swarmpy.sim.workloads.features.routes import Routes
 from swarmpy.sim.workloads.features.stacks import Stacks
-from swarmpy.sim.workloads.features.tunnels import Tunnels
 from swarmpy.sim.workloads.features.users import Users
+from swarmpy.sim.workloads.features.wireguard import Tunnels
 
 FEATURES: dict[str, type[Feature]] = {
     "users": Users, "routes": Routes, "stacks": Stacks, "databases": Databases, "tunnels": Tunnels,

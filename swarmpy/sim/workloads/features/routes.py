@@ -6,18 +6,18 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from swarmpy.features.routes import pki
+from swarmpy.features.routes.plan.catalog import cluster_routes
+from swarmpy.features.routes.plan.certificates import account_of
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.pki import routes as pki
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.routes.catalog import cluster_routes
-from swarmpy.plan.routes.certificates import account_of
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.checkers.network import serving_tasks
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.features.base import Feature
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 
 class Routes(Feature):

@@ -5,19 +5,19 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
+from swarmpy.features.stacks.plan import deploy as stacks
+from swarmpy.features.stacks.plan.releases import history, rollback, steps
 from swarmpy.model.commands import ControlUpdate, StartRelease
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import canary
 from swarmpy.model.objects import Release
-from swarmpy.plan import stack as stacks
-from swarmpy.plan.releases import history, rollback, steps
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.workloads.clients import service_spec
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.features.base import Feature
 from swarmpy.sim.workloads.operator import Operator
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 STACK, WEB, API = "shop", "shop_web", "shop_api"
 CANARY_STEPS = "20%:1s,50%:1s"

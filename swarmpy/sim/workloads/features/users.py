@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.api.errors import HttpError
-from swarmpy.api.users.authentication import Authenticator, NotServedError, check
+from swarmpy.features.users import pki
+from swarmpy.features.users.api.authentication import Authenticator, NotServedError, check
 from swarmpy.model import commands as c
 from swarmpy.model.objects import Credential, User
-from swarmpy.pki import users as pki
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.features.base import Feature
 from swarmpy.sim.workloads.operator import Operator
-from swarmpy.state.snapshot import ClusterState
+from swarmpy.state.cluster_state import ClusterState
 
 LEADER_SECONDS = 5.0
 

@@ -1,1 +1,0 @@
-"""`swarmpy grant`: what the deployers of a stack may use."""

@@ -1,0 +1,1 @@
+"""What commands show while they wait for services to converge."""

@@ -1,0 +1,253 @@
+"""Rollout progress for several services, one line each, until each has converged or failed.
+
+Used by `stack deploy` and `secret update`. Unlike Swarm's progress display, it gives up on a service that
+keeps failing or that no node can run.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from swarmpy.cli.commands.propagation import wait_for_nodes
+from swarmpy.cli.commands.service.dependencies import HoldTimer, describe_hold
+from swarmpy.cli.commands.service.waiting.outcome import IsNew, OutcomeReporter, outages_first
+from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
+
+MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
+"""A service fails once one slot has failed this many times over at least this many seconds. Services often
+crash a few times while their database starts.
+"""
+PENDING_TIMEOUT = 60.0
+"""Seconds that a task may remain unschedulable."""
+BRIEF_WAIT = 2.0
+"""Seconds for which a restarted task's wait for a node does not replace the line about its failure."""
+MAX_REDRAWN_LINES = 20
+"""Maximum number of lines redrawn in place; more may not fit the terminal."""
+
+
+def describe_counts(status: dict[str, Any]) -> str:
+    """Summarize a service's tasks. "Running" counts those of any spec, and none that has finished."""
+    total, finished, outdated = status["total"], status["finished"], status.get("outdated", 0)
+    if status["job"]:
+        return f"{status['completed']}/{total} completed"
+    if finished and finished == total:
+        return f"{finished}/{total} completed"
+    parts = [f"{status['running'] + outdated}/{total} running"]
+    parts += [f"{status['running']} up to date"] if outdated else []
+    parts += [f"{finished} completed"] if finished else []
+    return ", ".join(parts)
+
+
+def describe_pause(name: str) -> str:
+    """Return the progress of an update that a user has paused."""
+    return f"paused until 'swarmpy service resume {name}'"
+
+
+def describe_judging(status: dict[str, Any]) -> str:
+    """Return why an update waits for more requests, or ""."""
+    reason = (status.get("update") or {}).get("judging")
+    return f"waiting for more requests to rule out chance: {reason}" if reason else ""
+
+
+class CanaryWatch:
+    """Follows the canary of the update that a command waits for."""
+
+    def __init__(self) -> None:
+        self._id = 0
+
+    def describe(self, status: dict[str, Any]) -> str:
+        """Return a line about the running canary, or "" if the wait is for the service's own tasks. Raises
+        CommandError if it was aborted or replaced.
+        """
+        canary = status.get("canary") or {}
+        if self._id and (canary.get("id") != self._id or canary["state"] == "replaced"):
+            raise CommandError("its canary was replaced by a newer deployment")
+        if canary.get("state") == "aborted":
+            raise CommandError(canary["summary"])
+        self._id = canary["id"] if canary.get("active") else 0
+        return (
+            "; ".join(filter(None, (canary["summary"], canary["pending"], status.get("starting"))))
+            if self._id
+            else ""
+        )
+
+
+@dataclass
+class RolloutProgress:
+    """One service's rollout progress. An `unchanged` service that stays up skips the monitor period."""
+
+    unchanged: bool = False
+    text: str = ""
+    done: bool = False
+    failed: bool = False
+    _failures: dict[str, dict[str, float]] = field(default_factory=dict)
+    """When each failed task was first seen, by slot."""
+    _was_down: bool = False
+    _up_since: float | None = None
+    _pending_since: float | None = None
+    _hold_timer: HoldTimer = field(default_factory=HoldTimer)
+    _canary: CanaryWatch = field(default_factory=CanaryWatch)
+
+    def _observe_waits(self, status: dict[str, Any], now: float) -> bool:
+        """Return whether the service waits for its dependencies, its canary or a command."""
+        is_history = self.unchanged and not (status.get("canary") or {}).get("active")
+        try:
+            canary = "" if is_history else self._canary.describe(status)
+        except CommandError as error:
+            self._fail(error.message)
+            return True
+        if held := status.get("held"):
+            self.text, self.done = describe_hold(held), bool(status.get("awaits_promotion"))
+            if self._hold_timer.gives_up(held, now):
+                self._fail(self.text)
+        elif canary:
+            self.text, self.done = canary, bool(status.get("awaits_promotion"))
+        elif (status.get("update") or {}).get("by_user"):
+            self.text = f"{describe_counts(status)}, {describe_pause(status['name'])}"
+        else:
+            return False
+        self.unchanged = False
+        return True
+
+    def observe(self, status: dict[str, Any], now: float) -> None:
+        """Update the progress from the service's `status` at time `now`, in seconds."""
+        if self._observe_waits(status, now):
+            return
+        if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
+            self.text, self.done = status["schedule"], True
+            return
+        up = status["completed"] if status["job"] else status["running"] + status["finished"]
+        self.text = describe_counts(status)
+        state = (status["update"] or {}).get("state", "")
+        error = status["failures"][-1]["error"] if status["failures"] else ""
+        converged = status["converged"] or (
+            status["finished"] and up == status["total"] and state != "updating"
+        )
+        failing = status.get("failing") or {}
+        stuck = state.endswith("paused") and not converged
+        if stuck or (state in ("paused", "rollback_paused", "rollback_completed") and not self.unchanged):
+            cause = status["update"].get("error") or error
+            self._fail(status["update"]["message"] + (f"; last failure: {cause}" if cause else ""))
+        elif state == "rollback_started":
+            self.text += f", {status['update']['message']}"
+        elif converged and not failing.get("looping"):
+            self._up_since = now if self._up_since is None else self._up_since
+            stayed_up = self.unchanged and not self._was_down
+            monitored = (stayed_up or state == "completed") and not failing
+            verified = monitored or status["job"] or not status["running"]
+            self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
+            self.text += "" if self.done else ", verifying"
+        else:
+            self._up_since, self._was_down = None, True
+            self._observe_unconverged(status, error, now)
+
+    def _observe_unconverged(self, status: dict[str, Any], error: str, now: float) -> None:
+        new_failures = [
+            item for item in status["failures"] if item["task"] not in self._failures.get(item["slot"], ())
+        ]
+        for failure in new_failures:
+            self._failures.setdefault(failure["slot"], {})[failure["task"]] = now
+        self._pending_since = (self._pending_since or now) if status["pending"] else None
+        summary = (status.get("failing") or {}).get("summary")
+        slots = [list(self._failures[item["slot"]].values()) for item in new_failures]
+        if status["gave_up"]:
+            self._fail(f"{error or 'its task was stopped'}; the restart policy allows no further attempt")
+        elif any(
+            len(times) >= MAX_SLOT_FAILURES and now - times[0] >= MIN_FAILING_SECONDS for times in slots
+        ):
+            self._fail(f"its tasks keep failing: {summary or error}")
+        elif self._pending_since is not None and now - self._pending_since >= PENDING_TIMEOUT:
+            self._fail(status["pending"])
+        elif status.get("starting"):
+            self.text += f", waiting: {status['starting']}"
+        elif judging := describe_judging(status):
+            self.text += f", {judging}"
+        elif status["pending"] or error:
+            is_brief = bool(error) and now - (self._pending_since or now) < BRIEF_WAIT
+            pending = "" if is_brief else status["pending"]
+            self.text += f", {pending or summary or 'last failure: ' + error}"
+
+    def _fail(self, reason: str) -> None:
+        self.text, self.done, self.failed = f"failed: {reason}", True, True
+
+
+def _hint(status: dict[str, Any]) -> str:
+    """Return what to do about a failed rollout."""
+    name, failing = status["name"], status.get("failing") or {}
+    if (status.get("canary") or {}).get("state") == "aborted":
+        return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
+    if status.get("held") or status["pending"]:  # tasks that have not started have no logs
+        return f"see 'swarmpy explain {name}'"
+    if failing.get("cause") == "exit code 0":
+        return (
+            "it exits with 0, and a service is started again by default: to run it only once, set "
+            '`restart: "no"` in the stack file, or --restart-condition none'
+        )
+    return f"see 'swarmpy service ps --no-trunc {name}' and 'service logs {name}'"
+
+
+def _was_undone(status: dict[str, Any]) -> bool:
+    """Return whether the command will say that the previous version serves again."""
+    is_aborted = (status.get("canary") or {}).get("state") == "aborted"
+    return is_aborted or (status["update"] or {}).get("state") == "rollback_completed"
+
+
+def wait_for_services(
+    client: Client,
+    ids: Iterable[str],
+    *,
+    quiet: bool,
+    unchanged: Collection[str] = (),
+    skip_holds: bool = False,
+    skip_canaries: bool = False,
+    is_new: IsNew | None = None,
+) -> None:
+    """Wait until all services have converged on all nodes. Raises CommandError listing those that failed."""
+    waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
+    plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
+    writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
+    outcomes = {key: OutcomeReporter(writer.report, is_new) for key in waiting}
+    failures: list[str] = []
+    undone = False
+    try:
+        while waiting:
+            read = partial(client.call, "POST", "/swarmpy/v1/progress", {"Services": list(waiting)})
+            statuses = outlast_outage(read, writer.report)["services"]
+            for status in statuses:
+                if skip_canaries and (status.get("canary") or {}).get("active"):
+                    status.update(canary=None, awaits_promotion=False)
+                rollout = waiting[status["id"]]
+                rollout.observe({**status, "held": None} if skip_holds else status, time.monotonic())
+                writer.update_line(status["name"], rollout.text)
+                outcomes[status["id"]].failures(client, status)
+                if rollout.done:
+                    outcomes[status["id"]].warnings(status)
+                    outcomes[status["id"]].canary_end(client, status)
+                if rollout.failed:
+                    undone |= _was_undone(status)
+                    outcomes[status["id"]].update_failure(client, status)
+                    hint = "" if status.get("outage") else f"\n  {_hint(status)}"
+                    failures.append(f"service {status['name']} {escape_control(rollout.text)}{hint}")
+            removed = waiting.keys() - {status["id"] for status in statuses}
+            failures += (f"service {key} was removed during the rollout" for key in sorted(removed))
+            waiting = {key: one for key, one in waiting.items() if not one.done and key not in removed}
+            time.sleep(POLL_INTERVAL if waiting else 0)
+        if not failures:
+            wait_for_nodes(client, outcomes, writer.report)
+        elif undone:
+            wait_for_nodes(client, report=writer.report)
+    except KeyboardInterrupt:
+        writer.print_line("Operation continuing in background.")
+        raise
+    if failures:
+        with outages_first(client, outcomes):
+            raise CommandError("\n".join(failures))

@@ -1,0 +1,1 @@
+"""Disk space: monitoring, cleanup of images, and limits on container logs."""

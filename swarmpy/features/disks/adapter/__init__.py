@@ -1,0 +1,1 @@
+"""The host's resources and the Engine's storage."""

@@ -1,0 +1,1 @@
+"""Pushed images, which managers store and nodes fetch without a registry."""

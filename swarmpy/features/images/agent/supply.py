@@ -1,0 +1,89 @@
+"""Gets a task's image into the Engine: from the managers, from its registry, or else from another node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from swarmpy.agent.tasks.images import ImagePuller, TrackFetch
+from swarmpy.features.images import streams as transfer
+from swarmpy.features.images.agent.fetcher import ImageFetcher, Progress
+from swarmpy.model.calls import DONE
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.images import engine_tag, id_in_tag
+from swarmpy.ports import Channel, DownloadError, Engine, EngineError, EngineUnavailableError
+
+logger = logging.getLogger(__name__)
+
+MAX_REMEMBERED_COPIES = 1000
+
+
+class ImageSupply:
+    """Provides images. Without a `fetcher`, it only pulls."""
+
+    def __init__(self, engine: Engine, fetcher: ImageFetcher | None, track: TrackFetch) -> None:
+        self._engine = engine
+        self._fetcher = fetcher
+        self._track = track
+        self._puller = ImagePuller(engine, track)
+        self._copies: dict[str, str] = {}
+        """The Engine's tag of each copy from another node, by its key."""
+        self._copying = asyncio.Lock()
+
+    async def provide(self, image: str, auth: str, copy_key: str, progress: Progress) -> str:
+        """Ensure that the Engine has the image, and return its name there. Raises EngineError."""
+        if self._fetcher is not None and (image_id := id_in_tag(image)):
+            async with self._track(image):
+                await self._fetcher.fetch(image_id, progress)
+            return image
+        try:
+            await self._puller.fetch(image, auth)
+        except (EngineUnavailableError, DownloadError):
+            raise
+        except EngineError as refusal:
+            if not (tag := await self._copy(copy_key, refusal, progress)):
+                raise
+            logger.info("image pull failed, using another node's copy: image=%s error=%s", image, refusal)
+            return tag
+        return image
+
+    async def _copy(self, key: str, refusal: EngineError, progress: Progress) -> str:
+        """Return the tag of a copy from another node, or "" if none has the image."""
+        if self._fetcher is None or not key:
+            return ""
+        if tag := await self._earlier_copy(key):
+            return tag
+        async with self._copying:
+            if tag := await self._earlier_copy(key):
+                return tag
+            try:
+                image_id = await self._fetcher.copy(key, progress)
+            except EngineUnavailableError:
+                raise
+            except EngineError as error:
+                raise EngineError(f"{refusal}; no other node could provide the image: {error}") from None
+            if not image_id:
+                return ""
+            if len(self._copies) >= MAX_REMEMBERED_COPIES:
+                del self._copies[next(iter(self._copies))]
+            self._copies[key] = engine_tag(image_id)
+            return self._copies[key]
+
+    async def _earlier_copy(self, key: str) -> str:
+        tag = self._copies.get(key, "")
+        return tag if tag and await self._engine.has_image(tag) else ""
+
+    async def serve_prepare(self, channel: Channel, wanted: transfer.PrepareParams) -> None:
+        """Serve the stream `PREPARE`."""
+        work = asyncio.create_task(
+            self.provide(wanted.image, wanted.auth, wanted.copy_key, lambda _: None), name="image-prepare"
+        )
+        try:
+            while not (await asyncio.wait([work], timeout=transfer.KEEP_ALIVE_INTERVAL))[0]:
+                await channel.send({})
+            await work
+        except EngineError as error:
+            raise FailedPrecondition(str(error)) from None
+        finally:
+            work.cancel()
+        await channel.send(transfer.PREPARE.encode_reply(DONE))

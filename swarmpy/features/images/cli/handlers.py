@@ -1,0 +1,160 @@
+"""Handlers for `swarmpy image push`, `ls`, `prune` and `untag`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from typing import Any
+
+from swarmpy.cli.commands.volumes.progress import Progress
+from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
+from swarmpy.cli.format.output import echo, print_list, remove_each, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client, is_tcp
+
+IMAGES = "/swarmpy/v1/images"
+TIMEOUT = 3600.0
+"""Seconds to wait for all nodes to delete their images."""
+_HEADERS = {
+    "Name": "NAME",
+    "ID": "IMAGE ID",
+    "Pushed": "PUSHED",
+    "Size": "SIZE",
+    "Copies": "COPIES",
+    "Nodes": "NODES",
+    "Users": "USED BY",
+    "Platforms": "PLATFORMS",
+}
+Json = dict[str, Any]
+
+
+def push_image(
+    client: Client,
+    name: str,
+    *,
+    quiet: bool,
+    dry_run: bool = False,
+    only: Collection[str] = (),
+    sources: Collection[str] = (),
+) -> Json:
+    """Push an image, showing the progress, and return its description. Raises CommandError."""
+    pending, query = b"", {"name": name, "dry_run": str(dry_run)}
+    if choice := {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}:
+        require_platforms(client)
+        query |= choice
+    with Progress(quiet=quiet) as progress:
+        if is_tcp(client.host):
+            from swarmpy.features.images.cli.upload import upload
+
+            chunks = upload(client, query, only, sources, progress)
+        else:
+            chunks = client.stream(f"{IMAGES}/push", query, method="POST")
+        for chunk in chunks:
+            *lines, pending = (pending + chunk).split(b"\n")
+            for event in map(json.loads, lines):
+                if "bytes" in event:
+                    progress.count(event["image"], event["bytes"], event["total"])
+                else:
+                    progress.handle(event)
+    if not progress.done:
+        raise CommandError(f"the daemon stopped before {name} was pushed: push it again")
+    return dict(event)
+
+
+def require_platforms(client: Client) -> None:
+    """Raise CommandError if the daemon would ignore a choice of platforms."""
+    if (version := client.get("/swarmpy/v1/status")["version"]).startswith(("0.1.", "0.2.")):
+        raise CommandError(
+            f"a choice of platforms needs swarmpy 0.3.0, but the daemon is {version}: upgrade it"
+        )
+
+
+def push(parsed: ParsedArgs) -> int:
+    """Push images, and print the pinned reference of each."""
+    only = parsed.get_list("platform")
+    for name in parsed.args:
+        image = push_image(Client(parsed.host), name, quiet=parsed.get_bool("quiet"), only=only)
+        echo(f"{image['name']}@{image['id']}")
+    return 0
+
+
+def platforms_of(image: Json) -> list[Json]:
+    """Return an image's platforms. Daemons before 0.3.0 report only `platform`."""
+    return list(image.get("platforms") or [image["platform"]])
+
+
+def _short(image_id: str) -> str:
+    return image_id.removeprefix("sha256:")[:12]
+
+
+def _row(image: Json, *, full: bool) -> dict[str, str]:
+    users = (
+        use["service"] + ("" if use["reason"] == "spec" else f" ({use['reason']})")
+        for use in image["used_by"]
+    )
+    row = {
+        "Name": ", ".join(image["tags"]) or f"{image['name']} (old)",
+        "ID": image["id"] if full else _short(image["id"]),
+        "Pushed": time_ago(image["pushed_at"]),
+        "Size": format_bytes(image["size"]),
+        "Copies": str(len(image["copies"])),
+        "Nodes": ", ".join(node["name"] for node in image["nodes"]) if full else str(len(image["nodes"])),
+        "Users": ", ".join(users),
+        "Platforms": ", ".join(
+            "/".join(one[key] for key in ("os", "architecture", "variant") if key in one)
+            for one in platforms_of(image)
+        ),
+    }
+    return {key: escape_control(value) for key, value in row.items()}
+
+
+def ls(parsed: ParsedArgs) -> int:
+    """List the pushed images."""
+    reply = Client(parsed.host).get(IMAGES)
+    for node in reply["unreachable"]:
+        warn(escape_control(f"Warning: the images of node {node['name']} are not counted: {node['error']}"))
+    rows = [_row(image, full=parsed.get_bool("no-trunc")) for image in reply["images"]]
+    several = any(len(platforms_of(image)) > 1 for image in reply["images"])
+    columns = tuple(key for key in _HEADERS if several or key != "Platforms")
+    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet"))
+    for image in reply["images"]:
+        if not image["copies"]:
+            warn(f"Warning: no reachable node stores {image['name']} ({_short(image['id'])}): push it again")
+    return 0
+
+
+def prune(parsed: ParsedArgs) -> int:
+    """Remove the images that nothing needs. Fails if a reachable node could not remove one."""
+    dry_run = parsed.get_bool("dry-run")
+    reply = Client(parsed.host, timeout=TIMEOUT).call(
+        "POST", f"{IMAGES}/prune", query={"dry_run": str(dry_run)}
+    )
+    names = {image["id"]: f"{image['name']} ({_short(image['id'])})" for image in reply["images"]}
+    removed: dict[str, list[str]] = {image_id: ["the managers' stores"] for image_id in names}
+    for copy in reply["copies"]:
+        if not copy["error"]:
+            removed.setdefault(copy["id"], []).append(copy["node"]["name"])
+    for image_id, places in removed.items():
+        name = names.get(image_id, _short(image_id))
+        echo(escape_control(f"{'Would remove' if dry_run else 'Removed'} {name} from {', '.join(places)}"))
+    size = format_bytes(reply["reclaimed_bytes"])
+    echo(
+        f"{'Would reclaim' if dry_run else 'Reclaimed'} {size} in each store" if names else "No unused images"
+    )
+    for node in reply["unreachable"]:
+        warn(
+            escape_control(f"Warning: node {node['name']} was skipped, so prune again later: {node['error']}")
+        )
+    if failures := [
+        escape_control(f"cannot remove {_short(copy['id'])} from {copy['node']['name']}: {copy['error']}")
+        for copy in reply["copies"]
+        if copy["error"]
+    ]:
+        raise CommandError("\n".join(failures))
+    return 0
+
+
+def untag(parsed: ParsedArgs) -> int:
+    """Remove names, continuing after failures."""
+    client = Client(parsed.host)
+    return remove_each(parsed.args, lambda name: client.call("POST", f"{IMAGES}/untag", query={"name": name}))

@@ -1,0 +1,1 @@
+"""A manager's copy of the pushed images."""

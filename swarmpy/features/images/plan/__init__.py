@@ -1,0 +1,1 @@
+"""Admission of pushed images, and the choice of images to copy."""

@@ -1,0 +1,1 @@
+"""Notifications of the cluster's problems to chat, mail and webhooks."""

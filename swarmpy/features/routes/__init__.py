@@ -1,0 +1,1 @@
+"""HTTP routes: HAProxy on every node, and the certificates of its hosts."""

@@ -1,0 +1,1 @@
+"""The real proxy and ACME client."""

@@ -1,0 +1,54 @@
+"""DNS-01 records, through the providers of Lexicon, which is the optional extra `dns`."""
+
+from __future__ import annotations
+
+import logging
+from urllib.parse import quote, quote_plus
+
+from swarmpy.features.routes.port.acme import AcmeError
+from swarmpy.model.specs.dns_provider import DnsProvider
+
+_NEEDS_ARGUMENTS = "auto"
+"""Lexicon's provider that guesses another from the command line's arguments."""
+
+
+def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
+    """Create or remove the TXT record for `host`. Blocks. Raises AcmeError."""
+    try:
+        # Lexicon's public client would download the public suffix list to guess the zone, which we know.
+        from lexicon._private.discovery import find_providers, load_provider_module
+        from lexicon.config import ConfigResolver
+    except ImportError:
+        raise AcmeError("DNS-01 needs the extra swarmpy[dns]: install it on every manager") from None
+    logging.getLogger("lexicon").setLevel(logging.CRITICAL)  # providers log requests with credentials
+    name = provider.provider
+    available = None if name == _NEEDS_ARGUMENTS else find_providers().get(name)
+    if available is None:
+        raise AcmeError(f"unknown DNS provider {name}: use a name that `lexicon --help` lists")
+    if not available:
+        raise AcmeError(f"DNS provider {name} needs dns-lexicon[{name}]: install it on every manager")
+    zone = provider.zone_of(host)
+    settings = {"provider_name": name, "domain": zone, name: {**provider.options, "domain": zone}}
+    record = f"_acme-challenge.{host.removeprefix('*.')}."
+    config = ConfigResolver().with_dict(settings)  # type: ignore[no-untyped-call]  # Lexicon lacks this annotation
+    try:
+        api = load_provider_module(name).Provider(config)
+        api.authenticate()
+        try:
+            if present:
+                api.create_record("TXT", record, value)
+            else:
+                api.delete_record(None, "TXT", record, value)
+        finally:
+            api.cleanup()
+    except Exception as error:  # providers raise anything
+        reason = _redact(str(error) or type(error).__name__, provider)
+        raise AcmeError(f"DNS provider {name} cannot change {record[:-1]}: {reason}") from None
+
+
+def _redact(text: str, provider: DnsProvider) -> str:
+    """Replace each option's value with its name. Some providers put credentials in URLs."""
+    for key, value in sorted(provider.options.items(), key=lambda item: -len(item[1])):
+        for form in (value, quote(value), quote_plus(value)) if value else ():
+            text = text.replace(form, f"<{key}>")
+    return text

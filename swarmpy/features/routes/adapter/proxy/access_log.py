@@ -1,0 +1,101 @@
+"""The format of HAProxy's access log, and its parser."""
+
+from __future__ import annotations
+
+import re
+
+from swarmpy.features.routes.adapter.proxy.backends import RESUME
+from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
+
+RING = "access"
+_LINE = re.compile(
+    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (?:(\S\S):(\S*) )?(.*)",
+    re.ASCII,
+)
+"""A worker that 0.3.0 started writes no termination state and reason."""
+_UNANSWERED = "the task ended the connection without an answer"
+_IDLE = "the task sent nothing for the route's idle-timeout"
+_LEFT = "the client left"
+_REASONS = {
+    "hold-timeout": HELD_TOO_LONG,
+    "hold-limit": "no task was ready, and too many requests were waiting already",
+    "hops": "the tasks kept refusing connections",
+    "left": _LEFT,
+    "unanswered": _UNANSWERED,
+    "idle-timeout": _IDLE,
+}
+"""By the value of `txn.reason`."""
+_REFUSALS = {
+    400: "the request is malformed, or its headers are far too large",
+    401: "the password is missing or wrong",
+    403: "the route does not allow the client's address",
+    404: NO_ROUTE,
+    414: "the URL is too long",
+    421: "the route has tls=off",
+    429: "the client is over the route's rate-limit",
+    431: "the headers are larger than --route-max-header-size",
+    503: "the route is in maintenance",
+}
+"""By the status with which the proxy answered before it chose a task."""
+_STATES = {
+    "SC": NO_TASK,
+    "sC": "the task did not accept the connection in time",
+    "SH": _UNANSWERED,
+    "sH": _IDLE,
+    "SD": "the task ended the connection during the transfer",
+    "sD": _IDLE,
+    "PH": "the task's response is not in the route's protocol, or its headers are too large",
+    "cR": "the client did not send its request in time",
+    "K": "the proxy closed the stream, because the route's last task was being stopped",
+    "C": _LEFT,
+    "c": "the client was silent for too long",
+}
+"""By HAProxy's termination state, or by its first letter."""
+
+
+def directives(path: str = "%HPO") -> list[str]:
+    """Return a frontend's lines. The second format is for connections that fail before a request is read."""
+    request = "%[var(txn.start)] %[var(txn.client)] %HM %[var(txn.host)]"
+    return [
+        f" log ring@{RING} local0",
+        " option dontlognull",
+        f' log-format "{request} %ST %B %Ta %b %s %ts:%[var(txn.reason)] {path}"',
+        ' error-log-format "%Ts%ms %ci - - %ST %B 0 - - %ts:%[fc_err] "',
+    ]
+
+
+def parse(line: str) -> AccessEntry | None:
+    """Parse a line. Returns None if it is no entry, or if the request went on to where it is logged again."""
+    if (match := _LINE.fullmatch(line)) is None:
+        return None
+    start, client, method, host, status, size, duration, backend, server, state, reason, path = match.groups(
+        ""
+    )
+    if server == RESUME:
+        return None
+    return AccessEntry(
+        at=int(start) * 1_000_000,
+        client=client,
+        method=method,
+        host=host,
+        path=path,
+        status=int(status),
+        size=int(size),
+        duration_ms=max(0, int(duration)),
+        service=backend.rpartition(":")[0],
+        task_id=server.rpartition(".")[0],
+        reason=_reason(int(status), state, reason),
+    )
+
+
+def _reason(status: int, state: str, reason: str) -> str:
+    """Return why the request failed or was refused, or "" if it was answered as asked."""
+    if reason in _REASONS:
+        return _REASONS[reason]
+    if state in ("", "--") or (state == "LR" and status < 400):
+        return ""
+    if status <= 0 and reason.strip("-0"):  # the number of a connection's error
+        return "the TLS handshake or the PROXY protocol header failed"
+    if state in ("LR", "PR") and status in _REFUSALS:
+        return _REFUSALS[status]
+    return _STATES.get(state) or _STATES.get(state[0], f"HAProxy ended the request in state {state}")

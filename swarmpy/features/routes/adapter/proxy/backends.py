@@ -1,0 +1,215 @@
+"""Rendering of a route's backends, which apply its options and send its requests to tasks. Pure.
+
+A backend without a task holds its requests (requests.lua). Its backup server RESUME takes those that cannot
+wait where they are: after a task has refused them, and in a worker that a reload has replaced. It leads to
+the same backend of the current worker, where they skip the options and wait again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
+from swarmpy.model.labels.routes import OFF, Route, Settings
+from swarmpy.model.routes import Backend, Server
+
+RESUME = "resume"
+"""The name of the backup server, and of the frontend and socket that it leads to."""
+ENDLESS, UNBOUNDED = 2, 1
+"""Marks of responses: a WebSocket or event stream, and any other without a length. They are set as a
+session's nice value, the one thing that a rule can set and `show sess` prints.
+"""
+MIN_TUNNEL_TIMEOUT = 3600
+"""Seconds for which a WebSocket may be idle, unless the route allows more."""
+MAX_AWAITED_BODY = 16_384
+"""Bytes. A larger body is passed on as it arrives."""
+MAX_RATED_CLIENTS = 100_000
+"""Clients whose request rate a route remembers. Each takes about 200 bytes."""
+_SECURE = "{ var(txn.scheme) -m str https }"
+_VACANT = "{ be_conn_free ge 0 }"
+"""The backend has no task. Tasks have no limit on connections, which makes this -1, and RESUME has one."""
+_PROTOCOLS = {"http": "", "h2c": " proto h2", "https": " ssl verify none sni var(txn.host)"}
+_COMPRESSED_TYPES = (
+    "text/html text/plain text/css text/csv text/javascript text/xml image/svg+xml application/javascript"
+    " application/json application/xml application/atom+xml application/rss+xml application/wasm"
+)
+
+_CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 250ms"
+"""Idle connections are closed before applications do so, after 2 s or more. Otherwise a request could meet
+one that is just being closed, which is the same to the proxy as a crash. Version 2.6 has no pool for a server
+from `add server` unless both are given.
+"""
+_PASSIVE_CHECK = (
+    "check inter 1m fastinter 100ms downinter 200ms rise 1 fall 1"
+    " observe layer4 error-limit 1 on-error mark-down"
+)
+"""A task that refuses a connection gets no requests until it accepts one."""
+
+
+def server_name(server: Server) -> str:
+    """Return TASKID.PORT."""
+    return f"{word(server.task_id)}.{server.port:d}"
+
+
+def is_checked(route: Route) -> bool:
+    """Return whether the route's servers have a health check."""
+    return route.hold_timeout > 0
+
+
+def server_arguments(backend: Backend, server: Server) -> str:
+    """Return what follows a server's name, in the file and in `add server`."""
+    check = f" {_PASSIVE_CHECK}" if is_checked(backend.route) else ""
+    protocol = _PROTOCOLS[backend.route.protocol]
+    return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{check}{protocol}"
+
+
+def cookie_name(backend: Backend) -> str:
+    """Return the name of the cookie that keeps a client on one task."""
+    return f"swarmpy-{word(backend.name).rpartition(':')[2]}"
+
+
+def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str]:
+    """Yield the sections of a route."""
+    route, name = backend.route, word(backend.name)
+    if route.basic_auth:
+        yield f"userlist {name}"
+        for user, _, password in (entry.partition(":") for entry in route.basic_auth):
+            yield f" user {word(user)} password '{word(password)}'"
+    resumed = "{ var(txn.hops) -m found }"
+    for pool, servers in backend.pools.items():
+        yield f"backend {pool}"
+        yield f" description {word(route.address)} {word(route.protocol)}"
+        yield f" timeout server {route.idle_timeout:d}s"
+        yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
+        if route.hold_timeout:
+            yield from with_lua(_hold(route, f"{resumed} {_VACANT}"))
+        yield f" http-request allow if {resumed}"
+        yield from _restrictions(backend, settings, has_table=pool == name)
+        yield _await_small_body(route)
+        yield from _rewrites(backend)
+        if backend.canary and pool != name:
+            yield from _canary_headers(backend, backend.canary.version)
+        if route.hold_timeout:
+            yield from with_lua([*_hold(route, _VACANT), *_resume_server(route, directory)])
+        yield from with_lua(_unanswered(route))
+        for server in servers:
+            yield f" server {server_name(server)} {server_arguments(backend, server)}"
+
+
+def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> Iterator[str]:
+    """Yield the rules by which the proxy answers a request itself."""
+    route, name = backend.route, word(backend.name)
+    if route.allow:
+        yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
+        yield " http-request deny unless allowed"
+    yield from _redirects(route, settings)
+    if route.rate_limit:
+        requests, seconds = route.rate_limit
+        if has_table:
+            size, rate = MAX_RATED_CLIENTS, f"gpc0_rate({seconds:d}s)"
+            yield f" stick-table type ipv6 size {size} expire {2 * seconds:d}s store {rate}"
+        yield f" http-request track-sc2 var(txn.client),ipmask(32,64) table {name}"
+        too_many = page(429, "Too many requests", "Please try again later.")
+        yield f"{too_many} hdr Retry-After {seconds:d} if {{ sc_gpc0_rate(2) ge {requests:d} }}"
+        yield " http-request sc-inc-gpc0(2)"  # so a refused request does not count
+    if route.basic_auth:
+        yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
+    if route.maintenance:
+        maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")
+        yield f"{maintenance} hdr Retry-After 120 hdr Cache-Control no-store"
+
+
+def _redirects(route: Route, settings: Settings) -> Iterator[str]:
+    host = word(route.redirect) if route.redirect else "%[var(txn.host)]"
+    https = f" http-request redirect code 308 location {settings.origin(host, secure=True)}%[pathq]"
+    if route.tls == OFF:  # a client may have used another host's certificate
+        yield f" http-request deny deny_status 421 if {TLS}"
+    elif route.https_redirect:
+        yield f"{https} unless {_SECURE}"
+    if route.redirect:
+        yield f"{https} if {_SECURE}"
+        yield f" http-request redirect code 308 location {settings.origin(host, secure=False)}%[pathq]"
+
+
+def _rewrites(backend: Backend) -> Iterator[str]:
+    route = backend.route
+    if route.strip_path and route.path != "/":
+        path = word(route.path)
+        yield (  # otherwise the page's relative links would leave the prefix
+            f""" http-request redirect code 307 location "{path}/%[pathq,regsub('^[^?]*',)]\""""
+            f" if METH_GET {{ path -m str {path} }} {{ req.fhdr(accept) -m sub -i text/html }}"
+        )
+        prefix = re.sub(r"[.+]", r"[\g<0>]", path)
+        yield f" http-request replace-path '^{prefix}/*(.*)' '/\\1'"
+        yield f" http-request set-header X-Forwarded-Prefix {path}"
+    if route.sticky:  # the value is a hash of the task's address, so it is the same on every node
+        secure = " secure" if _https_only(route) else ""
+        yield f" cookie {cookie_name(backend)} insert indirect nocache dynamic httponly{secure}"
+        yield f" dynamic-cookie-key {word(backend.name)}"
+    if route.compress:
+        yield " compression algo gzip"
+        yield f" compression type {_COMPRESSED_TYPES}"
+    if route.hsts:
+        yield f" http-after-response set-header Strict-Transport-Security max-age={route.hsts:d} if {_SECURE}"
+
+
+def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
+    """Keep previews out of shared caches, and a sticky client on this canary."""
+    yield " http-response set-header Cache-Control no-store if { var(txn.version) -m str preview }"
+    if backend.route.sticky:
+        secure = "; Secure" if _https_only(backend.route) else ""
+        cookie = f"{cookie_name(backend)}-canary={version:d}; path=/; HttpOnly{secure}"
+        for header in (f"Set-Cookie '{cookie}'", "Cache-Control private"):
+            yield f" http-response add-header {header} if {{ var(txn.version) -m str share }}"
+
+
+def _https_only(route: Route) -> bool:
+    return route.tls != OFF and route.https_redirect
+
+
+def _hold(route: Route, condition: str) -> Iterator[str]:
+    yield f" http-request lua.hold {route.hold_timeout:d} if {condition}"
+    yield " http-request deny deny_status 400 if { var(txn.reason) -m found }"  # the client has left
+
+
+def _resume_server(route: Route, directory: str) -> Iterator[str]:
+    yield " retries 10"  # each takes one task out, and several may have been lost at once
+    yield (
+        f" server {RESUME} unix@{directory}/run/{RESUME}.sock backup maxconn 65536 pool-max-conn 0"
+        f" send-proxy-v2 proxy-v2-options unique-id{' proto h2' if route.protocol == 'h2c' else ''}"
+    )
+
+
+def _await_small_body(route: Route) -> str:
+    """Return the rule that sends a small body together with its headers. A task that answers and closes
+    without reading the body, as gunicorn does with an error, resets the connection, and HAProxy drops the
+    answer if it is still forwarding the body then.
+    """
+    small = f"{{ req.hdr_val(content-length) -m int 1:{MAX_AWAITED_BODY} }}"
+    expects = "{ req.hdr(expect) -m found }"
+    return f" http-request wait-for-body time {route.idle_timeout:d}s if {small} !{expects}"
+
+
+def _unanswered(route: Route) -> Iterator[str]:
+    """Answer 502 if a task's connection ends without a response. These rules run for each attempt, before the
+    response is read. An attempt that may be repeated is left to `retry-on`, and sets `txn.last` for the next.
+    """
+    yield " tcp-response inspect-delay 24d"
+    yield " tcp-response content accept if !{ var(txn.last) -m found } { int(1),set-var(txn.last) -m found }"
+    # On a new connection these versions answer by themselves, also after a reset that the rules below miss.
+    yield ".if version_atleast(3.2)"
+    yield " tcp-response content accept if !{ bc_reused } { txn.conn_retries eq 0 }"
+    yield ".endif"
+    yield " tcp-response content accept if { res.ver -m found }"
+    yield f" tcp-response content lua.unanswered {route.idle_timeout:d} if WAIT_END"
+
+
+def stream_marks() -> Iterator[str]:
+    """Yield a frontend's rules that mark the responses which may never end."""
+    unbounded = "!{ res.hdr(content-length) -m found }"
+    yield f" http-response set-nice {UNBOUNDED} if {unbounded}"
+    yield (
+        f" http-response set-nice {ENDLESS} if {{ status 101 }}"
+        f" or {unbounded} {{ res.hdr(content-type) -m beg -i text/event-stream multipart/x-mixed-replace }}"
+    )

@@ -1,0 +1,325 @@
+"""Rendering of HAProxy's configuration files. Pure.
+
+One frontend finds a request's backend in a map, by the longest prefix of HOST/PATH/. Each route has a
+backend (backends.py), and during a canary release a second one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from importlib import resources
+
+from swarmpy.features.routes.adapter.proxy import access_log
+from swarmpy.features.routes.adapter.proxy import backends as route_backends
+from swarmpy.features.routes.adapter.proxy.backends import RESUME, cookie_name, stream_marks
+from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
+from swarmpy.model.labels.routes import (
+    ANY_HOST,
+    AUTO,
+    DEFAULT_IDLE_TIMEOUT,
+    HEALTH_PATH,
+    MAX_IDLE_TIMEOUT,
+    Settings,
+)
+from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConfig
+from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
+
+MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
+SCRIPT_FILE = "requests.lua"
+NO_ROUTE, LATENCY_TABLE = "no-route", "latency"
+TURNS_TABLE = "turns"
+PREVIEW = "swarmpy-canary"
+"""The name of the header and of the cookie that choose a version."""
+MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
+"""Requests that may wait for a task. One takes two buffers at most, and the rest of its body stays unread."""
+MAX_REPEATABLE_RATE = 1000
+"""Requests per second above which no GET is kept for a second attempt. HAProxy copies the whole buffer for
+that, which at its size for large headers would halve the rate that a node can serve.
+"""
+MAX_HOPS = 16
+"""How often a request may pass through RESUME. Each time takes a connection and its buffers."""
+HEADER_ROOM = 8192
+"""Bytes of a buffer beyond the limit on headers. HAProxy needs 2 KiB, and larger headers that fit get 431."""
+_OWN_HEADERS = 512
+"""Bytes of the X-Forwarded headers, at most."""
+_SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
+_RESUME_STATE = " unique-id-format %[var(txn.route)]/%[var(txn.start)]/%[var(txn.hops,0)]/%[var(txn.last,0)]"
+"""What RESUME gets in the PROXY protocol header."""
+_NO_RETRY = " http-request disable-l7-retry if { var(txn.last) -m found }"
+
+_HANDOVER_RULES = (
+    " http-request set-var(txn.route) str(handover) if { stopping }",
+    " http-request allow if { var(txn.route) -m found }",
+)
+"""After a reload, the old worker gets one more request on each idle connection. Its routes and servers can no
+longer be changed, so it passes those requests to the new worker.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Rendered:
+    """The files by name. `generation` changes with more than the servers and shares, which needs a reload."""
+
+    files: Mapping[str, str]
+    generation: str
+
+
+def _words(texts: Iterable[str]) -> str:
+    return " ".join(map(word, texts))
+
+
+def render(
+    config: ProxyConfig, directory: str, certificates: Mapping[str, str], thumbprint: str, *, ipv6: bool
+) -> Rendered:
+    """Render the files for `directory`. `certificates` has each host's file, named for its content, and
+    under ANY_HOST the one for all other names.
+    """
+    routes = [backend.route for backend in config.backends]
+    files = {
+        "routes.map": _route_map(config.backends),
+        "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
+        "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
+        "certificates.list": "".join(  # ANY_HOST sorts first, and the first is the default
+            f"{word(path)} {'default.invalid' if host == ANY_HOST else word(host)}\n"
+            for host, path in sorted(certificates.items())
+        ),
+        SCRIPT_FILE: _SCRIPT,
+    }
+    lines = [
+        *_globals(word(directory), config.settings),
+        *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
+        *_listeners(config.settings, directory, ipv6=ipv6),
+        *_HANDOVER_RULES,
+        *_forwarded_headers(config.settings),
+        *_health(draining=config.draining),
+        *_dispatch(directory, thumbprint, config),
+        *_choose_version([one for one in config.backends if one.canary], directory),
+        " use_backend %[var(txn.route)]",
+        f" default_backend {NO_ROUTE}",
+        *stream_marks(),
+        *_latency(directory),
+        *_resume_frontend(directory),
+        f"backend {TURNS_TABLE}",
+        " stick-table type string len 128 size 1m store gpc0",
+        *_handover_backend(directory),
+        f"backend {NO_ROUTE}",
+        page(404, "Not found", "No service has a route for this address."),
+        *(line for one in config.backends for line in route_backends.render(one, config.settings, directory)),
+    ]
+    structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
+    generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
+    files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
+    files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
+    return Rendered(files, generation)
+
+
+def shares(config: ProxyConfig) -> dict[str, int]:
+    """Return the entries of SHARES_FILE."""
+    return {backend.name: backend.share for backend in config.backends if backend.canary}
+
+
+def _route_map(backends: Iterable[Backend]) -> str:
+    """A host with any route has an entry for /, so that its other paths do not fall to a wildcard."""
+    entries: dict[str, str] = {}
+    for backend in backends:
+        entries.setdefault(f"{backend.route.host}/", NO_ROUTE)
+        entries[f"{backend.route.address}/"] = backend.name
+    return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))
+
+
+def _globals(directory: str, settings: Settings) -> list[str]:
+    return [
+        f" stats socket {directory}/{WORKER_SOCKET} mode 600 level admin",
+        " stats maxconn 64",
+        " stats timeout 24d",  # for readers of the access log
+        " fd-hard-limit 131072",
+        " hard-stop-after 24h",  # a WebSocket keeps its worker alive after a reload
+        " ssl-default-bind-options ssl-min-ver TLSv1.2",
+        " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
+        " ssl-load-extra-files none",
+        f" tune.bufsize {settings.max_header_size + HEADER_ROOM:d}",
+        " tune.http.maxhdr 256",  # over HTTP/2, browsers send each cookie as a header
+        f" setenv MAX_HELD {MAX_HELD}",
+        f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
+        *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
+        f"ring {access_log.RING}",
+        " format raw",
+        " maxlen 1024",
+        " size 262144",
+    ]
+
+
+def _defaults(client_timeout: int) -> list[str]:
+    return [
+        "defaults",
+        " mode http",
+        " balance roundrobin",
+        " option idle-close-on-response",  # otherwise a reload closes connections that are about to be used
+        " option abortonclose",  # otherwise a request whose client has given up looks like a long poll
+        " option redispatch 1",
+        " retries 3",
+        " retry-on conn-failure empty-response",
+        " timeout connect 2s",
+        " timeout http-request 30s",
+        " timeout http-keep-alive 2m",
+        " timeout client-fin 30s",
+        f" timeout client {client_timeout:d}s",
+        f" timeout server {DEFAULT_IDLE_TIMEOUT}s",
+    ]
+
+
+def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[str]:
+    yield "frontend routes"
+    tls = f"ssl crt-list {directory}/certificates.list alpn h2,http/1.1"
+    for port, options in ((settings.http_port, ""), (settings.https_port, f" {tls}")):
+        # One line for both IP versions, because each line loads its own copy of the certificates.
+        yield f" bind 0.0.0.0:{port:d}{f',:::{port:d} v6only' if ipv6 else ''}{options}"
+    for name in ("plain", "tls"):
+        yield f" bind unix@{directory}/run/{name}.sock accept-proxy name {name}"
+    for network in settings.proxy_protocol:
+        yield f" tcp-request connection expect-proxy layer4 if {{ src {word(network)} }}"
+    yield from access_log.directives()
+    yield _RESUME_STATE
+
+
+def _forwarded_headers(settings: Settings) -> Iterator[str]:
+    """Find the client's address and scheme, and replace whatever the request claims about them."""
+    yield " http-request set-var(txn.start) date(0,ms)"
+    yield " http-request set-var(txn.client) src"
+    yield " http-request set-var(txn.scheme) str(http)"
+    yield f" http-request set-var(txn.scheme) str(https) if {TLS}"
+    if settings.trusted_proxies:
+        yield from (f" acl trusted src {word(network)}" for network in settings.trusted_proxies)
+        for hop in range(1, settings.trusted_hops + 1):  # a shorter list leaves its first address
+            yield f" http-request set-var(txn.client) req.hdr_ip(x-forwarded-for,-{hop}) if trusted"
+        yield " acl forwarded_https req.hdr(x-forwarded-proto,-1) -i https"
+        yield " http-request set-var(txn.scheme) str(https) if trusted forwarded_https"
+    yield " http-request del-header x-forwarded- -m beg"
+    yield " http-request del-header forwarded"
+    yield " http-request add-header X-Forwarded-For %[var(txn.client)]"
+    yield " http-request add-header X-Forwarded-Proto %[var(txn.scheme)]"
+    yield " http-request add-header X-Forwarded-Host %[req.fhdr(host)]"
+    yield " http-request set-header X-Real-IP %[var(txn.client)]"
+
+
+def _health(*, draining: bool) -> Iterator[str]:
+    """Answer load balancers, whatever host they name. They ask too often to be logged."""
+    status, text = (503, "draining") if draining else (200, "ok")
+    yield f" acl health path -m str {HEALTH_PATH}"
+    yield " http-request set-log-level silent if health"
+    yield (
+        f" http-request return status {status} content-type text/plain string {text}"
+        " hdr Cache-Control no-store if health"
+    )
+
+
+def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[str]:
+    """Choose the backend. The path is matched as a task may read it, so that no other spelling of it avoids
+    a route's restrictions: decoded, without parameters or repeated slashes, and never with dot segments.
+    """
+    lookup = f"concat(,txn.path,/),map_beg({directory}/routes.map)"
+    unmatched = "unless { var(txn.route) -m found }"
+    yield " http-request deny deny_status 400 unless { req.fhdr(host) -m reg '^[][A-Za-z0-9._:-]+$' }"
+    yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
+    too_large = page(431, "Request headers too large", "Deleting the cookies of this site may help.")
+    yield f"{too_large} if {{ req.hdrs,length gt {config.settings.max_header_size + _OWN_HEADERS:d} }}"
+    yield """ http-request set-var(txn.path) "path,url_dec,regsub(';[^/]*','',g),regsub('//+',/,g)\""""
+    yield " http-request deny deny_status 400 unless { var(txn.path) -m beg / }"
+    yield " http-request deny deny_status 400 if { var(txn.path) -m reg '/[.][.]?(/|$)' }"
+    if thumbprint:
+        yield (
+            " http-request return status 200 content-type text/plain"
+            f" lf-string %[path,field(-1,/)].{word(thumbprint)}"
+            " if { path -m reg '^/[.]well-known/acme-challenge/[A-Za-z0-9_-]+$' }"
+            f" {{ var(txn.host) -m str -f {directory}/acme.list }}"
+        )
+    yield f" http-request set-var(txn.route) var(txn.host),{lookup}"
+    yield (
+        f""" http-request set-var(txn.route) "var(txn.host),regsub('^[^.]+',*),{lookup}\""""
+        f" {unmatched}"
+    )
+    if any(backend.route.host == ANY_HOST for backend in config.backends):
+        yield f" http-request set-var(txn.route) str({ANY_HOST}),{lookup} {unmatched}"
+    # A task may have acted on any other method, and HAProxy keeps no copy of a body that is still arriving.
+    yield (
+        " http-request set-var(txn.last) int(1) if !METH_GET or { req.body_size gt 0 }"
+        f" or {{ fe_req_rate gt {MAX_REPEATABLE_RATE} }}"
+    )
+    yield _NO_RETRY
+
+
+def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str]:
+    """Set `txn.version` to "stable" or to the reason for using the canary, and switch to its backend.
+
+    Requests are numbered, and each hundred is shuffled in another way: a regular pattern of turns would give
+    the canary the same step of a client's regular pattern of requests every time.
+    """
+    if not backends:
+        return
+    choose, share = " http-request set-var(txn.version)", "var(txn.share) -m int"
+    yield f" http-request set-var(txn.share) var(txn.route),map_str_int({directory}/{SHARES_FILE})"
+    for backend in backends:
+        if backend.canary and backend.route.sticky:
+            cookie, this = cookie_name(backend), f"{{ var(txn.route) -m str {word(backend.name)} }}"
+            returning = f"{{ req.cook({cookie}-canary) -m str {backend.canary.version:d} }}"
+            yield f"{choose} str(stable) if {this} {{ req.cook({cookie}) -m found }}"
+            yield f"{choose} str(sticky) if {this} {returning} {{ {share} gt 0 }}"
+    for source in ("cook", "hdr"):
+        yield f"{choose} str(stable) if {{ req.{source}({PREVIEW}) -m str -i never }}"
+        yield f"{choose} str(preview) if {{ {share} ge 0 }} {{ req.{source}({PREVIEW}) -m str -i always }}"
+    yield " acl chosen var(txn.version) -m found"
+    yield " acl canary var(txn.version) -m str sticky preview share"
+    yield f"{choose} str(share) if {{ {share} eq {ALL_REQUESTS} }} !canary"
+    yield f" http-request track-sc1 var(txn.route) table {TURNS_TABLE} if {{ {share} gt 0 }} !chosen"
+    yield " http-request set-var(txn.turn) sc_inc_gpc0(1),sub(1) if { sc_tracked(1) }"
+    rank = "var(txn.turn),div(100),add(txn.turn),mul(37),add(99),mod(100)"
+    yield f"{choose} str(share) if {{ {rank},sub(txn.share) -m int lt 0 }}"
+    yield f" http-request set-var(txn.route) var(txn.route),concat({CANARY_SUFFIX}) if canary"
+
+
+def _latency(directory: str) -> Iterator[str]:
+    """Count responses in a stick table, under the key BACKEND/BUCKET."""
+    yield " http-response allow unless { var(txn.start) -m found }"
+    bucket = f"map_int({directory}/latency.map,{len(LATENCY_BOUNDS_MS)})"  # the first range that matches
+    yield f" http-response set-var(txn.bucket) date(0,ms),sub(txn.start),{bucket}"
+    yield f" http-response track-sc0 be_name,concat(/,txn.bucket) table {LATENCY_TABLE}"
+    yield f"backend {LATENCY_TABLE}"
+    yield " stick-table type string len 128 size 1m store http_req_cnt"
+
+
+def _resume_frontend(directory: str) -> Iterator[str]:
+    """Take a request to its route's backend again. One for a canary stays there only if it has no choice."""
+    state = "fc_pp_unique_id,field({},/)".format
+    yield f"frontend {RESUME}"
+    yield f" bind unix@{directory}/run/{RESUME}.sock accept-proxy"
+    yield from access_log.directives("%[var(txn.path)]")
+    yield _RESUME_STATE
+    yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
+    yield f" http-request set-var(txn.start) {state(2)},add(0)"
+    yield f" http-request set-var(txn.hops) {state(3)},add(1)"
+    yield f" http-request set-var(txn.last) int(1) if {{ {state(4)} -m str 1 }}"
+    yield _NO_RETRY
+    yield " http-request set-var(txn.client) req.hdr_ip(x-forwarded-for)"
+    yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
+    yield " http-request set-var-fmt(txn.path) %[req.fhdr(x-forwarded-prefix)]%[path]"
+    yield f" http-request set-var(txn.reason) str(hops) if {{ var(txn.hops) -m int gt {MAX_HOPS} }}"
+    yield " http-request deny deny_status 503 if { var(txn.reason) -m found }"
+    yield (
+        f" http-request set-var(txn.route) var(txn.route),concat({CANARY_SUFFIX})"
+        f" if {{ var(txn.route),map_str_int({directory}/{SHARES_FILE}) eq {ALL_REQUESTS} }}"
+    )
+    yield " use_backend %[var(txn.route)]"
+    yield f" default_backend {NO_ROUTE}"
+    yield from stream_marks()
+
+
+def _handover_backend(directory: str) -> Iterator[str]:
+    yield "backend handover"
+    yield f" timeout server {MAX_IDLE_TIMEOUT}s"  # the new worker applies the route's
+    yield " retry-on conn-failure"
+    yield f" use-server tls if {TLS}"
+    yield " use-server plain if TRUE"
+    for name in ("plain", "tls"):
+        yield f" server {name} unix@{directory}/run/{name}.sock send-proxy-v2"

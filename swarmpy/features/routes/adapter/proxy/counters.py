@@ -1,0 +1,95 @@
+"""The totals of each service and task. A worker counts from 0, so its increases are added up in a file.
+
+The totals therefore never fall while the directory exists, whether HAProxy or the daemon is restarted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.features.routes.adapter.proxy.servers import ServerReading
+from swarmpy.model.routes import CANARY_SUFFIX
+from swarmpy.model.streams.traffic import Counts, Outcomes, Versions
+
+_WRAP = 1 << 32
+"""The counters of a stick table have 32 bits."""
+KEPT_TASKS = 256
+"""The number of tasks whose totals are kept after they have left the proxy."""
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    services: dict[str, Versions] = {}
+    worker: int = 0
+    backends: dict[str, Counts] = {}
+    """The last reading of that worker."""
+    tasks: dict[str, Outcomes] = {}
+    """In the order in which they were last seen."""
+    servers: dict[str, Outcomes] = {}
+    """The last reading of each server, by its key."""
+
+
+class RequestTotals:
+    """The totals in `directory`."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path, self._stored = directory / "counters", _Stored()
+        with suppress(OSError, msgspec.DecodeError):
+            self._stored = msgspec.msgpack.decode(self._path.read_bytes(), type=_Stored)
+
+    @property
+    def services(self) -> Mapping[str, Versions]:
+        """The totals by service name."""
+        return self._stored.services
+
+    @property
+    def tasks(self) -> Mapping[str, Outcomes]:
+        """The totals by task ID."""
+        return self._stored.tasks
+
+    def record(self, worker: int, backends: dict[str, Counts]) -> None:
+        """Add a worker's reading of all backends. Services that have none any more are forgotten."""
+        stored = self._stored
+        previous = stored.backends if worker == stored.worker else {}
+        services: dict[str, Versions] = {}
+        for backend, counts in backends.items():
+            name = backend.rpartition(":")[0]
+            services.setdefault(name, stored.services.get(name, Versions()))
+            if counts != (earlier := previous.get(backend, Counts())):
+                added = Counts.of(list(map(_increase, earlier.values, counts.values)))
+                is_canary = backend.endswith(CANARY_SUFFIX)
+                services[name] += Versions(canary=added) if is_canary else Versions(stable=added)
+        self._store(replace(stored, services=services, worker=worker, backends=backends))
+
+    def record_servers(self, readings: Iterable[ServerReading]) -> None:
+        """Add a reading of all servers. What happens to a removed task's last requests is not its doing."""
+        tasks = dict(self._stored.tasks)
+        servers: dict[str, Outcomes] = {}
+        for reading in readings:
+            earlier = self._stored.servers.get(reading.key, Outcomes())
+            if reading.answered < earlier.requests - earlier.unanswered:  # it was deleted and added again
+                earlier = Outcomes()
+            unanswered = max(reading.unanswered, earlier.unanswered)
+            servers[reading.key] = Outcomes(reading.answered + unanswered, reading.errors, unanswered)
+            added = servers[reading.key].since(earlier) if reading.enabled else Outcomes()
+            tasks[reading.task_id] = tasks.pop(reading.task_id, Outcomes()) + added
+        kept = dict(list(tasks.items())[-len(servers) - KEPT_TASKS :])
+        self._store(replace(self._stored, tasks=kept, servers=servers))
+
+    def _store(self, stored: _Stored) -> None:
+        previous, self._stored = self._stored, stored
+        if stored != previous:
+            with suppress(OSError):  # the totals in memory are still right
+                temporary = self._path.with_suffix(".new")
+                temporary.write_bytes(msgspec.msgpack.encode(self._stored))
+                temporary.replace(self._path)
+
+
+def _increase(earlier: int, later: int) -> int:
+    if later >= earlier:
+        return later - earlier
+    return later + _WRAP - earlier if _WRAP // 2 < earlier < _WRAP else later

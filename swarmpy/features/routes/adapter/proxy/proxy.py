@@ -1,0 +1,319 @@
+"""The `Proxy` port on HAProxy.
+
+Servers and canaries' shares change through the runtime API. Any other change is a reload, after which the old
+worker only finishes its requests. The files always hold the whole state, and the running process is compared
+with them, so a restarted daemon adopts it without a reload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import TypeVar
+
+from swarmpy.features.routes.adapter.proxy import access_log, backends, certificates, runtime
+from swarmpy.features.routes.adapter.proxy import config as files
+from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
+from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
+from swarmpy.features.routes.adapter.proxy.process import MasterProcess
+from swarmpy.features.routes.adapter.proxy.servers import read_servers
+from swarmpy.features.routes.adapter.proxy.sessions import Sessions
+from swarmpy.features.routes.adapter.proxy.syntax import word
+from swarmpy.features.routes.port.proxy import ProxyError
+from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
+from swarmpy.model.streams.access_log import AccessEntry
+from swarmpy.model.streams.traffic import TaskTraffic, Versions
+
+T = TypeVar("T")
+logger = logging.getLogger(__name__)
+
+LOAD_TIMEOUT = 30.0
+POLL_INTERVAL = 0.02
+MAX_SILENCE = 20.0
+"""Seconds for which a running process may fail to answer before it is replaced."""
+KEPT_LOG_LINES = 2000
+"""Lines of the access log that are carried over a reload."""
+_SHOW_LOG = f"show events {access_log.RING}"
+
+
+class HAProxy:
+    """Runs HAProxy with its files in `directory`, which must be on a tmpfs."""
+
+    def __init__(self, directory: Path) -> None:
+        self._process, self._worker_socket = MasterProcess(directory), directory / files.WORKER_SOCKET
+        self._lock = asyncio.Lock()
+        self._written: tuple[ProxyConfig, str, certificates.StoredCertificates] | None = None
+        """What the files hold, with its generation."""
+        self._synced: tuple[ProxyConfig, int] | None = None
+        """The configuration whose servers the current worker has, and that worker's PID."""
+        self._retired: dict[int, set[runtime.ServerKey]] = {}
+        """By worker, the servers that are no longer wanted but still have connections."""
+        self._sessions = Sessions(self._process.socket)
+        self._lost = frozenset[str]()
+        self._silent_since: float | None = None
+        self._totals = RequestTotals(directory)
+        self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
+
+    async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
+        """See `Proxy.apply`."""
+        async with self._lock:
+            running = self._process.runs_in(namespace)
+            if not running or self._written is None or self._written[0] != config:
+                self._written = await _in_thread(lambda: self._write(config))
+            _, generation, stored = self._written
+            if not running or await self._is_hung():
+                await self._start(namespace, generation)
+            try:
+                if (await self._identify())[1] != generation:
+                    await self._reload(generation)
+            except ProxyError:
+                with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
+                    await self._sync_servers(config)
+                raise
+            await self._sync_servers(config)
+            if just_lost := config.lost - self._lost:
+                await _in_thread(lambda: abort_connections(namespace, just_lost))
+            self._lost = config.lost
+            return stored.unusable
+
+    def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
+        process = self._process
+        process.prepare()
+        stored = certificates.store(process, config.certificates) if config.certificates else None
+        stored = stored or certificates.load(process)
+        ipv6 = os.path.exists("/proc/net/if_inet6")
+        paths = certificates.with_placeholder(process, stored)
+        rendered = files.render(config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6)
+        for name, text in rendered.files.items():
+            process.write(name, text.encode())
+        return config, rendered.generation, stored
+
+    # ------------------------------------------------------------ the process
+
+    def is_running(self) -> bool:
+        """See `Proxy.is_running`."""
+        return bool(self._process.pid())
+
+    async def _start(self, namespace: str, generation: str) -> None:
+        await _in_thread(self._process.kill)  # a leftover would keep its ports or its namespace
+        self._synced, self._retired, self._silent_since = None, {}, None
+        await _in_thread(lambda: self._process.start(namespace))
+        await self._wait_loaded(generation)
+        logger.info("started HAProxy: pid=%d", self._process.pid())
+
+    async def _identify(self) -> tuple[int, str]:
+        """Return the current worker's PID and generation."""
+        info = dict(line.partition(": ")[::2] for line in await runtime.ask(self._worker_socket, "show info"))
+        if not info.get("Pid", "").isdigit():
+            raise ProxyError("HAProxy closed the connection without an answer")
+        return int(info["Pid"]), info.get("description", "")
+
+    async def _is_hung(self) -> bool:
+        """Return whether the worker has been silent for too long. Raises ProxyError until then."""
+        now = asyncio.get_running_loop().time()
+        try:
+            await self._identify()
+        except ProxyError:
+            self._silent_since = self._silent_since or now
+            if now - self._silent_since < MAX_SILENCE:
+                raise
+            return True
+        self._silent_since = None
+        return False
+
+    async def _reload(self, generation: str) -> None:
+        """The files are checked only after a failure, because that loads all certificates once more."""
+        log = await runtime.ask(self._worker_socket, _SHOW_LOG)
+        await self._count()
+        await self._count_tasks()
+        reloads, _ = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
+        await _in_thread(self._process.reload)
+        await self._wait_loaded(generation, reloads)
+        self._earlier_log += log
+
+    async def _wait_loaded(self, generation: str, reloads: int = 0) -> None:
+        """Wait until the new worker and the master answer. The master ignores signals until then.
+
+        `reloads` is the number of its reloads before this one.
+        """
+        try:
+            async with asyncio.timeout(LOAD_TIMEOUT):
+                while not await self._has_loaded(generation):
+                    if await self._has_failed(reloads):
+                        await _in_thread(self._process.check)
+                        raise ProxyError("HAProxy could not start a worker with the new configuration")
+                    await asyncio.sleep(POLL_INTERVAL)
+        except TimeoutError:
+            raise ProxyError(f"HAProxy did not load its configuration within {LOAD_TIMEOUT:g} s") from None
+
+    async def _has_loaded(self, generation: str) -> bool:
+        with suppress(ProxyError):
+            pid, loaded = await self._identify()
+            return loaded == generation and pid in await self._workers()
+        return False
+
+    async def _has_failed(self, reloads: int) -> bool:
+        with suppress(ProxyError):
+            count, failed = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
+            return failed and count > reloads
+        return False
+
+    async def _workers(self) -> list[int]:
+        return runtime.parse_workers(await runtime.ask(self._process.socket, "show proc"))
+
+    async def stop(self) -> None:
+        """See `Proxy.stop`."""
+        async with self._lock:
+            self._written, self._synced, self._retired = None, None, {}
+            self._earlier_log.clear()
+            await _in_thread(self._process.remove)
+            self._totals = RequestTotals(self._process.directory)
+
+    # ------------------------------------------------------------ servers
+
+    async def _sync_servers(self, config: ProxyConfig) -> None:
+        current, _ = await self._identify()
+        if self._synced == (config, current) and not any(self._retired.values()):
+            return
+        self._synced = None
+        wanted = {
+            (pool, backends.server_name(server)): (backend, server)
+            for backend in config.backends for pool, servers in backend.pools.items() for server in servers
+        }  # fmt: skip
+        retired = {current: await self._set_servers(current, wanted, files.shares(config))}
+        for pid in await self._workers():
+            if pid != current:
+                retired[pid] = await self._busy_servers(pid) - wanted.keys()
+        await self._sessions.end_streams(config, retired)
+        self._synced, self._retired = (config, current), retired
+
+    async def _set_servers(
+        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], shares: Mapping[str, int]
+    ) -> set[runtime.ServerKey]:
+        """Give the current worker these servers and shares. Return the servers that it still has besides.
+
+        Shares are set between additions and removals, so no request goes to a version without a server.
+        """
+
+        async def run(*commands: str) -> list[str]:
+            return await runtime.ask_worker(self._process.socket, pid, commands)
+
+        present = runtime.parse_servers(await run("show servers state"))
+        commands: list[str] = []
+        for key, (backend, server) in wanted.items():
+            if key not in present:
+                commands.append(f"add server {'/'.join(key)} {backends.server_arguments(backend, server)}")
+                commands += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
+                commands += [f"enable health {'/'.join(key)}"] * backends.is_checked(backend.route)
+            if not present.get(key):
+                commands.append(f"enable server {'/'.join(key)}")
+        commands += await self._share_commands(pid, shares)
+        for key in sorted(present.keys() - wanted.keys()):
+            commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
+        if commands:
+            replies = await run(*commands)
+            present = runtime.parse_servers(await run("show servers state"))
+            in_use = {key for key, enabled in present.items() if enabled}
+            if in_use != wanted.keys() or await self._share_commands(pid, shares):
+                raise ProxyError(f"HAProxy did not accept a change of servers: {' '.join(replies)[:300]}")
+        return present.keys() - wanted.keys()
+
+    async def _share_commands(self, pid: int, shares: Mapping[str, int]) -> list[str]:
+        """Return the commands that set `shares`. After a refused reload, a worker may have others too."""
+        path = self._process.directory / files.SHARES_FILE
+        lines = await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"])
+        return [
+            f"set map {path} {word(name)} {wanted:d}"
+            for name, share in runtime.parse_shares(lines).items()
+            if share != (wanted := shares.get(name, NO_REQUESTS))
+        ]
+
+    async def _busy_servers(self, pid: int) -> set[runtime.ServerKey]:
+        return {session.server for session in await self._sessions.read(pid)}
+
+    async def busy_tasks(self) -> frozenset[str]:
+        """See `Proxy.busy_tasks`."""
+        busy: set[runtime.ServerKey] = set()
+        for pid, retired in list(self._retired.items()):
+            if retired:
+                busy |= retired & await self._busy_servers(pid)
+        return frozenset(server.rpartition(".")[0] for _, server in busy)
+
+    # ------------------------------------------------------------ reports
+
+    async def _count(self) -> None:
+        worker, _ = await self._identify()
+        stats = await runtime.ask(self._worker_socket, "show stat -1 2 -1")
+        table = await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}")
+        if (await self._identify())[0] == worker:  # otherwise the replies may be cut short, or another's
+            self._totals.record(worker, runtime.parse_counters(stats, table))
+
+    async def counters(self) -> Mapping[str, Versions]:
+        """See `Proxy.counters`. Requests that end in a worker from before a reload are not counted."""
+        async with self._lock:
+            if self._process.pid():
+                await self._count()
+            return self._totals.services
+
+    async def _count_tasks(self) -> Counter[str]:
+        """Update the tasks' totals, and return their waiting requests."""
+        worker, _ = await self._identify()
+        readings = await read_servers(worker, lambda command: runtime.ask(self._worker_socket, command))
+        waiting = Counter[str]()
+        if (await self._identify())[0] == worker:
+            self._totals.record_servers(readings)
+            for reading in readings:
+                waiting[reading.task_id] += reading.waiting
+        return waiting
+
+    async def task_counters(self) -> Mapping[str, TaskTraffic]:
+        """See `Proxy.task_counters`."""
+        async with self._lock:
+            waiting = await self._count_tasks() if self._process.pid() else Counter[str]()
+            return {key: TaskTraffic(total, waiting[key]) for key, total in self._totals.tasks.items()}
+
+    async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
+        """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""
+        for entry in filter(None, map(access_log.parse, list(self._earlier_log))):
+            yield entry
+        while follow or self._process.pid():
+            async with aclosing(self._worker_log(follow=follow)) as lines:
+                async for line in lines:
+                    if parsed := access_log.parse(line):
+                        yield parsed
+            if not follow:
+                return
+            await asyncio.sleep(1)
+
+    async def _worker_log(self, *, follow: bool) -> AsyncGenerator[str]:
+        """Yield the current worker's log. With `follow`, go on until another worker has replaced it."""
+        if not follow:
+            for line in await runtime.ask(self._worker_socket, _SHOW_LOG):
+                yield line
+            return
+        with suppress(ProxyError):
+            async with self._lock:
+                pid, _ = await self._identify()
+            async with aclosing(runtime.follow(self._worker_socket, _SHOW_LOG)) as lines:
+                async for text in lines:
+                    if text:
+                        yield text
+                    elif (await self._identify())[0] != pid:
+                        return
+
+
+async def _in_thread(job: Callable[[], T]) -> T:
+    """Run `job` to its end even if the caller is cancelled, so that no two jobs overlap."""
+    future = asyncio.ensure_future(asyncio.to_thread(job))
+    try:
+        return await asyncio.shield(future)
+    except asyncio.CancelledError:
+        await asyncio.gather(future, return_exceptions=True)
+        raise
+    except OSError as error:
+        raise ProxyError(f"cannot run HAProxy: {error}") from None

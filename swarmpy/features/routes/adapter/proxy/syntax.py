@@ -1,0 +1,31 @@
+"""Pieces of HAProxy's configuration. Text is never escaped: `word` refuses whatever could need that."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from swarmpy.features.routes.port.proxy import ProxyError
+
+TLS = "{ ssl_fc } or { so_name -m str tls }"
+"""The condition that the client's connection has TLS, also after a handover between workers."""
+_WORD = re.compile(r"[A-Za-z0-9._~@:+*/$-]+")
+_HAS_LUA = "feature(LUA)"
+
+
+def word(text: str) -> str:
+    """Return `text` if it is a single word to HAProxy. Raises ProxyError."""
+    if not _WORD.fullmatch(text):
+        raise ProxyError(f"cannot configure the proxy: unexpected characters in {text[:60]!r}")
+    return text
+
+
+def page(status: int, title: str, text: str) -> str:
+    """Return the rule that answers with a page."""
+    html = f"<!doctype html><title>{title}</title><h1>{title}</h1><p>{text}</p>"
+    return f" http-request return status {status:d} content-type text/html string '{html}'"
+
+
+def with_lua(lines: Iterable[str]) -> list[str]:
+    """Return lines that an HAProxy without Lua skips. Distributions build it with Lua."""
+    return [f".if {_HAS_LUA}", *lines, ".endif"]

@@ -1,0 +1,1 @@
+"""A node's proxy, its certificates and its access log."""

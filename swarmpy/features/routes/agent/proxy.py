@@ -1,0 +1,227 @@
+"""Keeps the node's HTTP proxy in line with the ingress network's table. Idle while there is no route.
+
+It runs beside the network reconciler, so that a slow proxy delays no kernel update. The reconciler's
+acknowledgements pass through it, because a task may be stopped only when the proxy has let go of it too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.poll_interval import drift_throttle
+from swarmpy.agent.task_traffic import TaskHistory
+from swarmpy.features.routes.agent import access_log
+from swarmpy.features.routes.port.proxy import Proxy, ProxyError
+from swarmpy.model.calls import Empty
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.network.tables import NetworkTable
+from swarmpy.model.streams import traffic
+from swarmpy.model.streams.access_log import READ as ACCESS_LOG
+from swarmpy.ports import NetworkPorts
+from swarmpy.streams.calls import Handler, answer, handle
+
+if TYPE_CHECKING:
+    from swarmpy.model.routes import Certificates, ProxyConfig
+
+logger = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 0.5
+"""Seconds between checks that the proxy is running, and of the requests to draining tasks."""
+MAX_RETRY_INTERVAL = 10.0
+"""Seconds between attempts after repeated failures."""
+COUNT_TIMEOUT = 2.0
+"""Seconds for reading the proxy's counters."""
+
+
+class RouteProxy:
+    """Drives the proxy. `on_applied` gets the arguments of `Session.report_applied`."""
+
+    def __init__(
+        self,
+        node_id: str,
+        ports: NetworkPorts,
+        source: Callable[[], NetworkReconciler],
+        on_applied: Callable[[int, tuple[str, ...]], None],
+    ) -> None:
+        self._node_id = node_id
+        self._ports = ports
+        self._source = source
+        self._on_applied = on_applied
+        self.proxy: Proxy | None = None
+        """None while the node has no routes."""
+        self.problems: tuple[str, ...] = ()
+        self._error = ""
+        """Why the last pass failed."""
+        self._waiters: list[asyncio.Event] = []
+        """Set after the next pass."""
+        self._certificates: Certificates | None = None
+        self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
+        self._counted: Mapping[str, traffic.Versions] = {}
+        self._history = TaskHistory()
+        self._seq = self._session_number = 0
+        self._wake = asyncio.Event()
+        self._interval = CHECK_INTERVAL
+        self._throttle = drift_throttle(5.0)
+
+    def set_certificates(self, certificates: Certificates) -> None:
+        """Replace all certificates. Until the first call, the proxy keeps those that it has."""
+        self._certificates = certificates
+        self._planned = None
+        self.changed()
+
+    def begin_session(self) -> None:
+        """Forget the last session's sequence number."""
+        self._seq = 0
+        self._session_number += 1
+
+    def changed(self) -> None:
+        """Request a pass, after a change to the tables."""
+        if self.proxy is not None or self._table() is not None:
+            self._wake.set()
+
+    def tables_applied(self, seq: int) -> None:
+        """Acknowledge `seq`, which is in effect in the kernel, as soon as the proxy has it too."""
+        if self.proxy is None and self._table() is None:
+            self._on_applied(seq, ())
+        elif seq != self._seq:
+            self._seq = seq
+            self._wake.set()
+
+    def _table(self) -> NetworkTable | None:
+        tables = self._source().effective_tables.values() if self._ports.proxy else ()
+        return next((table for table in tables if table.routing), None)
+
+    async def run(self) -> None:
+        """Reconcile until cancelled. The proxy is left running."""
+        if (host := self._ports.proxy) is None:
+            return
+        if self.proxy is None and host.in_use():
+            self.proxy = host.open()
+        clock = asyncio.get_running_loop().time
+        is_check = False
+        while True:
+            self._wake.clear()
+            if self.proxy is None and self._table() is not None:
+                self.proxy = host.open()
+            started = clock()
+            waiters = self._waiters
+            self._waiters = []
+            if self.proxy is not None:
+                await self._reconcile(self.proxy)
+            for waiter in waiters:
+                waiter.set()
+            if is_check:  # a pass with changes takes longer, and is followed by draining
+                self._throttle.record_run(started, clock())
+            if self.proxy is not None and self._history.is_due(clock()):
+                self._history.checkpoint(clock(), await self._count_tasks(self.proxy))
+            delay = max(self._interval, self._throttle.delay(clock()))
+            is_check = True
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay if self.proxy else None):
+                    await self._wake.wait()
+                    is_check = False
+
+    async def _reconcile(self, proxy: Proxy) -> None:
+        seq = self._seq
+        session = self._session_number
+        table = self._table()
+        if (
+            table is not None
+            and table.id not in (self._source().links.cached or ())
+            and not proxy.is_running()
+        ):
+            return  # the reconciler has yet to create the namespace
+        busy = frozenset[str]()
+        try:
+            if table is not None:
+                unusable = await proxy.apply(self._ports.overlay.namespace(table.id), self._config(table))
+                self._report(
+                    *(f"cannot use the certificate of {host}: {why}" for host, why in unusable.items())
+                )
+                busy = await proxy.busy_tasks()
+            elif self._source().complete:
+                await proxy.stop()
+                self.proxy = None
+                self._planned = None
+                self.problems = ()
+            self._interval = CHECK_INTERVAL
+            self._error = ""
+        except ProxyError as error:
+            self._error = str(error)
+            self._interval = min(2 * self._interval, MAX_RETRY_INTERVAL)
+            self._report(str(error))
+            if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
+                return
+        if seq and session == self._session_number:
+            self._on_applied(seq, tuple(sorted(busy)))
+
+    def _config(self, table: NetworkTable) -> ProxyConfig:
+        from swarmpy.features.routes.plan.proxy import proxy_config
+
+        lost = self._source().lost_peers
+        if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
+            self._planned = table, lost, proxy_config(table, self._certificates, self._node_id, lost)
+        return self._planned[2]
+
+    def _report(self, *problems: str) -> None:
+        for problem in sorted(set(problems) - set(self.problems)):
+            logger.warning("route proxy problem: error=%s", problem)
+        self.problems = problems
+
+    async def _count(self) -> dict[str, traffic.Versions]:
+        try:
+            async with asyncio.timeout(COUNT_TIMEOUT):
+                self._counted = await self.proxy.counters() if self.proxy else {}
+        except TimeoutError:
+            raise Unavailable(f"its proxy did not answer within {COUNT_TIMEOUT:g} s") from None
+        except ProxyError as error:
+            raise Unavailable(str(error)) from None
+        return dict(self._counted)
+
+    async def _count_tasks(self, proxy: Proxy) -> Mapping[str, traffic.TaskTraffic] | None:
+        with suppress(TimeoutError, ProxyError):
+            async with asyncio.timeout(COUNT_TIMEOUT):
+                return await proxy.task_counters()
+        return None
+
+    async def totals(self) -> Mapping[str, traffic.Versions]:
+        """Return the requests by service name, or the last reading if the proxy does not answer."""
+        with suppress(Unavailable):
+            await self._count()
+        return self._counted
+
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the calls that it serves."""
+        return [
+            answer(traffic.READ, self._serve_totals),
+            answer(traffic.PROXY_STATUS, self._serve_status),
+            handle(ACCESS_LOG, lambda channel, request: access_log.serve(self.proxy, channel, request)),
+        ]
+
+    async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
+        if self.proxy is not None:
+            self._waiters.append(passed := asyncio.Event())
+            self._wake.set()
+            await passed.wait()
+        is_running = self.proxy is not None and self.proxy.is_running()
+        return traffic.ProxyStatus(self._error or ("" if is_running else "its proxy is not running"))
+
+    async def _serve_totals(self, query: traffic.Query) -> traffic.Totals:
+        wanted = query.tasks
+        services = await self._count()
+        counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
+        if counted is None:
+            raise Unavailable("its proxy did not report on its tasks")
+        tasks = {key: self._history.complete(key, counted[key]) for key in wanted if key in counted}
+        return traffic.Totals(services, tasks)
+
+    async def wipe(self) -> None:
+        """Stop the proxy and delete its certificates. The tables must have been cleared."""
+        self._certificates = None
+        if self.proxy is not None:
+            await self._reconcile(self.proxy)

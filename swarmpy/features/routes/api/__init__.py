@@ -1,0 +1,1 @@
+"""API handlers for routes, their certificates and their access log."""

@@ -1,0 +1,38 @@
+"""Routes as the API shows them."""
+
+from __future__ import annotations
+
+from swarmpy.api import render
+from swarmpy.features.routes.plan.catalog import ServiceRoute, cluster_routes, cluster_settings
+from swarmpy.features.routes.plan.certificate_status import certificate_status
+from swarmpy.features.routes.plan.notes import serving_ports
+from swarmpy.features.routes.plan.outages import is_unserved
+from swarmpy.state.cluster_state import ClusterState
+
+
+def routes(now: int, state: ClusterState) -> list[render.Json]:
+    """Return all routes, sorted by host and path. `now` is the wall clock in ns."""
+    return [_route(now, state, item) for item in cluster_routes(state)]
+
+
+def _route(now: int, state: ClusterState, item: ServiceRoute) -> render.Json:
+    service, route = item
+    status = certificate_status(now, state, service, route)
+    return {
+        "url": cluster_settings(state).url(route),
+        "host": route.host,
+        "path": route.path,
+        "service": {"id": service.id, "name": service.name},
+        "tasks": {
+            "serving": len(serving_ports(state, service, route)),
+            "desired": render.service_status(state, service)["DesiredTasks"],
+        },
+        "unserved": is_unserved(state, service, route),
+        "certificate": {
+            "tls": route.tls_text,
+            "state": status.state,
+            "not_after": render.timestamp(status.not_after) if status.not_after else None,
+            "error": status.error,
+            "next_attempt": render.timestamp(status.next_attempt) if status.next_attempt else None,
+        },
+    }

@@ -1,0 +1,37 @@
+"""Command definitions for `swarmpy route`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.commands.common_flags import FORMAT
+from swarmpy.cli.commands.service.table import LOGS_FLAGS
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import STRING
+
+GROUP = CommandGroup(
+    "route",
+    "Show the HTTP routes of services",
+    (
+        Command(
+            "ls",
+            "List routes with their service, tasks and certificate",
+            "swarmpy.features.routes.cli.handlers:ls",
+            aliases=("list",),
+            flags=(FORMAT,),
+        ),
+        Command(
+            "logs",
+            "Fetch the access log of routes from all nodes",
+            "swarmpy.features.routes.cli.logs:logs",
+            args="[SERVICE|URL...]",
+            count=(0, -1),
+            completes="service",
+            flags=(
+                *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "since", "tail")),
+                Flag("format", STRING, "Format output: 'json', or a Go template"),
+            ),
+            examples={
+                "Follow the requests to a service as they arrive on any node": "swarmpy route logs -f web",
+            },
+        ),
+    ),
+)

@@ -1,0 +1,59 @@
+"""Sends every node the routes' certificates and the ACME thumbprint, and then their changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.features.routes.leader.watch import has_routes
+from swarmpy.model import messages as m
+from swarmpy.state.cluster_state import ClusterState
+
+PEMS_PER_MESSAGE = 100
+
+
+class CertificateFeed:
+    """Computes the certificates once for all sessions."""
+
+    def __init__(self) -> None:
+        self._inputs: tuple[object, ...] = (None,) * 4
+        self._current: m.RouteCertificates | None = None
+
+    def current(self, state: ClusterState) -> m.RouteCertificates | None:
+        """Return all that a node needs, or None before the first route. Keys of hosts without a route stay on
+        the managers.
+        """
+        inputs = (state.cluster, state.certificates, state.services, state.secrets)
+        if any(new is not old for new, old in zip(inputs, self._inputs, strict=True)):
+            self._inputs = inputs
+            if self._current is None and not has_routes(state):
+                return None
+            account = state.cluster.acme if state.cluster else None
+            current = m.RouteCertificates(
+                pems=_pems(state) if len(state.certificates) else {},
+                thumbprint=account.thumbprint if account and account.enabled else "",
+            )
+            self._current = self._current if current == self._current else current
+        return self._current
+
+
+def _pems(state: ClusterState) -> dict[str, str]:
+    from swarmpy.features.routes.plan import certificates
+
+    served = (certificates.served(state, item) for item in certificates.needed(state).values())
+    return {item.host: item.chain + item.key for item in served if item is not None}
+
+
+def updates(sent: m.RouteCertificates | None, current: m.RouteCertificates) -> Iterator[m.RouteCertificates]:
+    """Yield the messages that take a node from `sent` (None in a new session) to `current`."""
+    if sent is current:
+        return
+    old = sent.pems if sent else {}
+    changed = [(host, pem) for host, pem in current.pems.items() if old.get(host) != pem]
+    for start in range(0, len(changed) or 1, PEMS_PER_MESSAGE):
+        yield m.RouteCertificates(
+            pems=dict(changed[start : start + PEMS_PER_MESSAGE]),
+            thumbprint=current.thumbprint,
+            reset=sent is None and start == 0,
+            removed=tuple(sorted(old.keys() - current.pems.keys())) if start == 0 else (),
+            more=start + PEMS_PER_MESSAGE < len(changed),
+        )

@@ -1,0 +1,211 @@
+"""Admission of routes and of the cluster's route settings. All checks raise ClusterError."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from swarmpy.features.routes.plan.catalog import cluster_settings
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from swarmpy.model.labels.older_routes import ESSENTIAL, new_options
+from swarmpy.model.labels.routes import LABEL, Settings, parse_settings
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network import addressing
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import EndpointSpec, Port, ServiceSpec, SwarmSpec
+from swarmpy.plan import levels as features
+from swarmpy.plan.allocator import ports
+from swarmpy.plan.allocator.attachments import uses_ingress
+from swarmpy.plan.canary.staging import runs_other_program
+from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.cluster_state import ClusterState
+
+NEARLY_FULL = 0.8
+_CHANGE_PORTS = "give routes other ports with 'swarmpy swarm update --route-http-port N --route-https-port N'"
+
+
+def check_service(state: ClusterState, spec: ServiceSpec) -> None:
+    """Check a service that has routes, or that publishes ports while another has routes."""
+    settings = cluster_settings(state)
+    others = [one for one in state.services.rows.values() if one.name != spec.name]
+    check_own_ports(state, spec)
+    _check_published(_numbers(settings), spec.name, spec.ports)
+    if not spec.routes:
+        return
+    if any(network.target in ("host", "bridge") for network in spec.task_template.networks):
+        raise InvalidArgument(
+            "a service on the host or bridge network cannot have routes: use an overlay network, or none"
+        )
+    if state.ingress_network() is None:
+        raise FailedPrecondition(
+            "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
+        )
+    _check_older_proxies(state, spec)
+    _check_claims(spec, others)
+    _check_default_port(state, spec)
+    if not ports.has_routes(state):
+        _check_free(state, _numbers(settings), others)
+
+
+def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a routed service that also publishes a port of the proxy, as it did before it had routes."""
+    numbers = _numbers(cluster_settings(state))
+    for port in spec.ports if spec.routes else ():
+        if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
+            is_target = any(route.port in (0, port.target_port) for route in spec.routes)
+            advice = f", and make sure that the route has port={port.target_port}" if is_target else ""
+            raise InvalidArgument(
+                f"port {port.published_port} cannot both serve routes and be published by service "
+                f"{spec.name}: its routes answer there, so remove it from `ports` or --publish{advice}"
+            )
+
+
+def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
+    """Check the route settings in a new cluster spec."""
+    try:
+        settings = parse_settings(spec.labels)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    current = cluster_settings(state)
+    if settings != current:
+        features.require(state, [features.ROUTES])  # any version can store a label, so no use is recorded
+    for name in ("trusted_hops", "max_header_size"):
+        if getattr(settings, name) not in (getattr(current, name), getattr(Settings(), name)):
+            _require_newer_proxies(state, f"--route-{name.replace('_', '-')} needs")
+            features.require(state, [features.ROUTE_OPTIONS])
+    if ports.has_routes(state):
+        _check_free(state, _numbers(settings) - _numbers(current), state.services)
+
+
+def _numbers(settings: Settings) -> set[int]:
+    return {settings.http_port, settings.https_port}
+
+
+def _check_published(numbers: Collection[int], service: str, published: Iterable[Port]) -> None:
+    for port in published:
+        if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
+            raise InvalidArgument(
+                f"port {port.published_port} cannot both serve routes and be published by service {service}: "
+                f"publish another port, or {_CHANGE_PORTS}"
+            )
+
+
+def _check_free(state: ClusterState, numbers: set[int], services: Iterable[Service]) -> None:
+    """Refuse ports that are in use: the routing mesh would take their connections away on every node."""
+    for service in services:
+        _check_published(numbers, service.name, (*service.ports, *service.requested.view.ports))
+    for (protocol, number), purpose in sorted(ports.reserved_ports(state).items()):
+        if protocol == "tcp" and number in numbers:
+            raise InvalidArgument(f"routes cannot use port {number}, which is for {purpose}: {_CHANGE_PORTS}")
+    for conflict in host_conflicts.route_conflicts(host_conflicts.hosts_of(state), numbers):
+        raise FailedPrecondition(f"{conflict.what}; {conflict.help}")
+
+
+def _check_older_proxies(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse to add what some nodes would have to leave out, if a route is wrong without it."""
+    old = state.service_named(spec.name)
+    present = new_options(old.view.labels[LABEL]) if old and old.view.routes else []
+    added = [name for name in new_options(spec.labels[LABEL]) if name in ESSENTIAL and name not in present]
+    if added:
+        _require_newer_proxies(state, f"routes with {added[0]} need")
+
+
+def _require_newer_proxies(state: ClusterState, subject: str) -> None:
+    if older := _older_proxies(state):
+        version = features.VERSIONS[features.ROUTE_OPTIONS.level]
+        raise FailedPrecondition(f"{subject} swarmpy {version} or later on every node: upgrade {older}")
+
+
+def _check_claims(spec: ServiceSpec, others: Iterable[Service]) -> None:
+    addresses = {route.address for route in spec.routes}
+    tls = {route.host: route.tls_text for route in spec.routes}
+    for other in others:
+        for route in (*other.view.routes, *other.requested.view.routes):
+            if route.address in addresses:
+                raise AlreadyExists(
+                    f"route {route.address} already leads to service {other.name}: remove it there, or use "
+                    "another host or path"
+                )
+            if tls.get(route.host, route.tls_text) != route.tls_text:
+                raise InvalidArgument(
+                    f"service {other.name} serves {route.host} with tls={route.tls_text}, and a host has one "
+                    "certificate: use the same value, or first remove that service's route"
+                )
+
+
+def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
+    """Refuse a new route whose port is known to be unclear. Otherwise the first task to start says so."""
+    if (service := state.service_named(spec.name)) is None:
+        return
+    added = [route for route in spec.routes if route not in service.view.routes]
+    for task in (state.task_map_of(service.id) or {}).values():
+        same_image = task.view.container.image == spec.task_template.container.image
+        if same_image and task.desired == task.status.state == TaskState.RUNNING:
+            for error in filter(None, (route.port_error(task.status.exposed_ports) for route in added)):
+                raise InvalidArgument(error)
+
+
+def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn about what keeps a service's routes from answering every request."""
+    yield from _address_warning(state, old, new)
+    if (names := new_options(new.view.labels[LABEL])) and (older := _older_proxies(state)):
+        yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"
+    if old is None or not old.view.routes:
+        level = features.ROUTES.level
+        outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
+        if outdated:
+            yield f"these nodes serve no routes until they are upgraded: {', '.join(outdated)}"
+        return
+    spec = new.view
+    at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
+    overlaps = new.update_order == "start-first" or (wants_canary(spec) and runs_other_program(old, new))
+    if old.spec_version != new.spec_version and at_once and not overlaps:
+        hold = min((one.hold_timeout for one in spec.routes if not one.redirect), default=0)
+        outcome = (
+            f"requests wait meanwhile, and get 503 after {hold} s" if hold else "requests get 503 meanwhile"
+        )
+        remedy = _how_to_overlap(state, new)
+        yield f"this update stops all tasks before their replacements run, so {outcome}: {remedy}"
+
+
+def _how_to_overlap(state: ClusterState, service: Service) -> str:
+    """Neither start-first nor more replicas help the single writer of a volume."""
+    sample = new_task(state.at, state, service, 1, origin="volume")
+    if has_one_replica(service) and (names := exclusive_volumes(state, service, sample)):
+        return f"if two tasks can use volume {listed(names)} at the same time, set --volume-affinity shared"
+    is_exclusive = service.view.may_be_exclusive(service.shared_names)
+    condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
+    return f"{condition}use --update-order start-first, or more replicas"
+
+
+def _older_proxies(state: ClusterState) -> str:
+    """Return the names of the nodes that serve routes, but without the options of 0.4.0."""
+    levels = range(features.ROUTES.level, features.ROUTE_OPTIONS.level)
+    older = (one for one in state.nodes if features.node_level(one.description) in levels)
+    return ", ".join(sorted(one.hostname for one in older))
+
+
+def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn when a service grows while the ingress network, which is hard to replace, is nearly full."""
+
+    def addresses(service: Service | None) -> int:
+        if service is None or not (
+            service.view.routes or uses_ingress(service.view.endpoint_spec or EndpointSpec())
+        ):
+            return 0
+        return len(state.nodes) if service.view.is_global else service.view.replicas
+
+    ingress = state.ingress_network()
+    if ingress is None or addresses(new) <= addresses(old):
+        return
+    others = (one for one in state.services.rows.values() if one.id != new.id)
+    needed = len(state.nodes) + sum(map(addresses, (new, *others)))
+    size = min(addressing.parse(subnet.subnet).num_addresses for subnet in ingress.subnets) - 3
+    if needed > NEARLY_FULL * size:
+        yield (
+            f"nodes and tasks need {needed} of the {size} addresses of the ingress network, and tasks wait "
+            "when it is full: while no service uses it, recreate it with a larger --subnet"
+        )

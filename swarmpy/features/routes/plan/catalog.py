@@ -1,0 +1,38 @@
+"""The routes that the cluster serves, derived from the services' labels."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from swarmpy.model.labels.routes import Route, Settings, parse_settings
+from swarmpy.model.objects import Service
+from swarmpy.state.cluster_state import ClusterState
+
+
+class ServiceRoute(NamedTuple):
+    """A route and the service that it leads to."""
+
+    service: Service
+    route: Route
+
+
+def cluster_routes(state: ClusterState) -> list[ServiceRoute]:
+    """Return the routes in effect, sorted by host and path.
+
+    Admission refuses conflicts, but an older version stored labels unchecked. The oldest service then wins.
+    """
+    found: dict[str, ServiceRoute] = {}
+    tls: dict[str, str] = {}
+    for service in sorted(state.services.rows.values(), key=lambda one: (one.created_at, one.id)):
+        for route in service.view.routes:
+            if tls.setdefault(route.host, route.tls_text) == route.tls_text:
+                found.setdefault(route.address, ServiceRoute(service, route))
+    return sorted(found.values(), key=lambda one: (one.route.host, one.route.path))
+
+
+def cluster_settings(state: ClusterState) -> Settings:
+    """Return the route settings. Invalid ones, which an older version may have stored, count as absent."""
+    with suppress(ValueError):
+        return parse_settings(state.cluster.view.labels if state.cluster else {})
+    return Settings()

@@ -1,0 +1,22 @@
+"""From a user's URL or HOST[/PATH] to the route that would serve it."""
+
+from __future__ import annotations
+
+import re
+
+from swarmpy.features.routes.plan.catalog import ServiceRoute, cluster_routes
+from swarmpy.model.labels.routes import best_host
+from swarmpy.state.cluster_state import ClusterState
+
+_URL = re.compile(r"(?:https?://)?([^/:?#]*)(?::[0-9]*)?([^?#]*)", re.IGNORECASE)
+
+
+def route_for(state: ClusterState, reference: str) -> ServiceRoute | None:
+    """Match as the proxies do: an exact host before a wildcard, and then the longest path."""
+    found = _URL.match(reference)
+    assert found is not None, "the pattern matches any text"
+    host, path, routes = found[1].lower().removesuffix("."), f"{found[2]}/", cluster_routes(state)
+    best = best_host(host, {one.route.host for one in routes})
+    of_host = [one for one in routes if one.route.host == best]
+    matching = (one for one in of_host if path.startswith(f"{one.route.path.rstrip('/')}/"))
+    return max(matching, key=lambda one: len(one.route.path), default=None)

@@ -1,0 +1,86 @@
+"""What `explain` says about routes: who answers, with which certificate, and what keeps them from it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from swarmpy.features.routes.plan.catalog import cluster_routes, cluster_settings
+from swarmpy.features.routes.plan.certificate_status import certificate_status
+from swarmpy.features.routes.plan.tables import task_ports
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import SECOND
+from swarmpy.plan import levels
+from swarmpy.plan.agent.tasks.readiness import reported_wait
+from swarmpy.plan.allocator.ports import route_ports
+from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.state.cluster_state import ClusterState
+
+
+def serving_ports(state: ClusterState, service: Service, route: Route) -> list[int]:
+    """Return the port of each task that serves the route."""
+    tasks = (
+        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
+    )
+    return [port for task in tasks if (port := dict(task_ports(service, task)).get(route.port, route.port))]
+
+
+def route_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Yield a note for each of the service's routes, and then those that concern all of them."""
+    in_effect = {route for owner, route in cluster_routes(state) if owner.id == service.id}
+    for route in service.view.routes:
+        conflict = "is not in effect, because an older service has its address or another tls for its host"
+        status = route_status(now, state, service, route) if route in in_effect else conflict
+        yield f"route {cluster_settings(state).url(route)} {status}"
+    for node in filter(is_reachable, state.nodes):
+        if levels.node_level(node.description) < levels.ROUTES.level:
+            yield f"node {node.hostname} serves no routes until it is upgraded"
+    yield from host_conflicts.messages(
+        host_conflicts.route_conflicts(host_conflicts.hosts_of(state), route_ports(state))
+    )
+
+
+def route_status(now: int, state: ClusterState, service: Service, route: Route) -> str:
+    """Return what a request to the route meets, as the rest of a sentence that begins with the route."""
+    parts = [_answer(state, service, route)]
+    if route.allow:
+        parts.append(f"clients outside {', '.join(route.allow)} get 403")
+    if route.basic_auth:
+        parts.append("it asks for a password")
+    return "; ".join([*parts, *_certificate(now, state, service, route)])
+
+
+def _answer(state: ClusterState, service: Service, route: Route) -> str:
+    if route.redirect:
+        return f"redirects to {route.redirect}"
+    if route.maintenance:
+        return "answers 503 with the maintenance page, until it is added again without that option"
+    if not (ports := serving_ports(state, service, route)):
+        waits = sorted({wait for task in state.tasks_of(service.id) if (wait := reported_wait(task))})
+        holds = route.hold_timeout and not service.view.is_scaled_to_zero
+        delay = f" after holding a request for {route.hold_timeout} s" if holds else ""
+        cause = f" ({waits[0]})" if waits else ""
+        return f"answers 503{delay}, because no task of service {service.name} is ready for it{cause}"
+    tasks = f"{len(ports)} {'task' if len(ports) == 1 else 'tasks'}"
+    return f"leads to port {' or '.join(map(str, sorted(set(ports))))} of {tasks} of service {service.name}"
+
+
+def _certificate(now: int, state: ClusterState, service: Service, route: Route) -> Iterator[str]:
+    status = certificate_status(now, state, service, route)
+    if status.not_after:
+        verb = "is valid until" if status.not_after > now else "expired at"
+        yield f"its certificate {verb} {_time(status.not_after)}"
+    elif status.state != "off":
+        yield "HTTPS fails until it has a certificate"
+    if status.error:
+        retry = f" (next attempt at {_time(status.next_attempt)})" if status.next_attempt else ""
+        yield f"{'it was not renewed: ' if status.state == 'renewal-failed' else ''}{status.error}{retry}"
+    elif status.state == "pending":
+        yield "one is being issued"
+
+
+def _time(nanoseconds: int) -> str:
+    return f"{datetime.fromtimestamp(nanoseconds // SECOND, UTC):%Y-%m-%dT%H:%M:%SZ}"

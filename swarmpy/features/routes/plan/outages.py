@@ -1,0 +1,73 @@
+"""Routes that no task serves, and the one command to run about it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from swarmpy.features.routes.plan.catalog import cluster_routes
+from swarmpy.features.routes.plan.notes import serving_ports
+from swarmpy.features.stacks.plan.releases import history
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.objects import Service
+from swarmpy.plan.diagnostics.failures import is_current_failure, log_task
+from swarmpy.plan.orchestrator.update_failures import (
+    MESSAGE_MAY_HAVE_MIGRATED,
+    PAUSED,
+    rollback_command,
+)
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_ADDRESSES = 3
+"""The number of addresses that a message names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """What does not answer, such as "nothing serves shop.test", and what to do, such as "run 'COMMAND'"."""
+
+    summary: str
+    advice: str
+
+
+def is_unserved(state: ClusterState, service: Service, route: Route) -> bool:
+    """Return whether the route needs a task, and has none."""
+    return not (route.redirect or route.maintenance or serving_ports(state, service, route))
+
+
+def find_outage(state: ClusterState, service: Service) -> Outage | None:
+    """Return the outage of the service's routes, if there is one."""
+    unserved = [route for route in service.view.routes if is_unserved(state, service, route)]
+    in_effect = (
+        {route for owner, route in cluster_routes(state) if owner.id == service.id} if unserved else ()
+    )
+    addresses = sorted({route.address.removesuffix("/") for route in unserved if route in in_effect})
+    if not addresses:
+        return None
+    more = f" and {len(addresses) - MAX_ADDRESSES} more" if len(addresses) > MAX_ADDRESSES else ""
+    return Outage(f"nothing serves {', '.join(addresses[:MAX_ADDRESSES])}{more}", _advice(state, service))
+
+
+def _advice(state: ClusterState, service: Service) -> str:
+    """Advise the command that ends the outage if one is known, and else the one that shows its cause."""
+    update = service.update
+    if not service.view.is_global and not service.view.replicas:
+        return f"run 'swarmpy service scale {service.name}=1'"
+    if (
+        update is not None
+        and update.state == PAUSED
+        and not update.by_user
+        and _can_roll_back(state, service)
+    ):
+        advice = f"run '{rollback_command(service)}'"
+        may_have_migrated = MESSAGE_MAY_HAVE_MIGRATED in update.message
+        return f"if the previous version can still read its data, {advice}" if may_have_migrated else advice
+    if any(log_task(task) and is_current_failure(service, task) for task in state.tasks_of(service.id)):
+        return f"run 'swarmpy service logs {service.name}' to see why"
+    return f"run 'swarmpy service ps --no-trunc {service.name}' to see why"
+
+
+def _can_roll_back(state: ClusterState, service: Service) -> bool:
+    if not (stack := history.stack_of(service)):
+        return bool(service.previous_spec)
+    latest = history.latest(state, stack)
+    return latest is not None and history.last_successful(state, stack, latest.number) is not None

@@ -1,0 +1,66 @@
+"""The routes' part of the ingress network's table, which the leader sends to every node."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.routes.plan.catalog import cluster_routes, cluster_settings
+from swarmpy.model.labels.older_routes import older_label
+from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.lifecycle import Availability
+from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.nodes.status import availability, is_shutting_down
+from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.state.cluster_state import ClusterState
+
+
+def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
+    """Return the ingress network's table with the routes, their settings and their tasks' ports."""
+    routes: dict[str, list[Route]] = {}
+    for service, route in cluster_routes(state):
+        routes.setdefault(service.id, []).append(
+            route._replace(hold_timeout=0) if service.view.is_scaled_to_zero else route
+        )
+    entries = {entry.id: entry for entry in table.services}
+    for key, own in routes.items():
+        entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
+        older, full = older_label(own), format_routes(own)
+        entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
+    endpoints = (
+        replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))
+        if (one.serving or one.canary) and one.service_id in routes
+        else one
+        for one in table.endpoints
+    )
+    draining = (
+        one.id for one in state.nodes if availability(one) == Availability.DRAIN or is_shutting_down(one)
+    )
+    return replace(
+        table,
+        endpoints=tuple(endpoints),
+        services=tuple(entries[key] for key in sorted(entries)),
+        routing=RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining))),
+    )
+
+
+def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:
+    """Return `Endpoint.route_ports`. If an update changes a route's port along with the tasks, those that it
+    has yet to replace still listen on the old one, and a canary already listens on the new one. A port of 0
+    means that the task cannot serve the route.
+    """
+    exposed = task.status.exposed_ports
+    outdated = service.previous_spec and task.spec_version != service.spec_version
+    own: dict[str, int] = {}
+    if (canary := service.active_canary) and canary.includes(task):
+        own = {route.address: route.port for route in service_view(canary.spec).routes}
+    elif outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
+        own = {route.address: route.port for route in service_view(service.previous_spec).routes}
+    elif len(created_with := endpoint_view(task.endpoint).route_ports) == 1 and is_dirty(service, task, None):
+        own = {route.address: created_with[0] for route in service.view.routes}  # its spec was rolled back
+    ports = {
+        route.port: own.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
+        for route in service.view.routes
+    }
+    return tuple(sorted(pair for pair in ports.items() if pair[0] != pair[1]))

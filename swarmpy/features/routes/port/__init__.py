@@ -1,0 +1,1 @@
+"""Interfaces to the proxy and to an ACME CA."""

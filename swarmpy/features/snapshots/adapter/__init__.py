@@ -1,0 +1,1 @@
+"""The restic program, and consistent copies of volumes in use."""

@@ -1,0 +1,294 @@
+"""`EngineLiveVolumes`: the `LiveVolumes` port, on the Engine's API and the scripts mirror.py and freezer.py.
+
+A volume's copy is in the Engine's directory for that volume, beside `_data`. No container sees it there, and
+the Engine deletes it with the volume.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import logging
+import os
+import re
+import shutil
+import sys
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.volumes import files
+from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
+from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, Writer
+from swarmpy.model.snapshots import DATA_DIRECTORY
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.ports import EngineError, VolumeError
+
+logger = logging.getLogger(__name__)
+
+COPY_DIRECTORY = "swarmpy-copy"
+SERVICE_LABEL = "com.docker.swarm.service.id"
+EXEC_POLL_INTERVAL = 0.2
+MAX_OUTPUT_BYTES = 300
+"""How much of the end of a failed command's error output is reported."""
+_FRAME_HEADER = re.compile(rb"[\x01\x02]\0\0\0.{4}", re.DOTALL)
+_PYTHON = (sys.executable, "-I", "-S")
+_INSTEAD = "or give its service a --snapshot-command, which needs neither a copy nor a freeze"
+
+Process = asyncio.subprocess.Process
+
+
+async def _start(*command: str | Path) -> Process:
+    pipe = asyncio.subprocess.PIPE
+    try:
+        return await asyncio.create_subprocess_exec(
+            *command, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+        )
+    except OSError as error:
+        raise VolumeError(f"cannot start a process: {error}") from error
+
+
+async def _finish(process: Process) -> tuple[bytes, bytes]:
+    """Close the process's input, wait for its exit, and return the rest of its output and its errors."""
+    assert process.stdin is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    process.stdin.close()
+    output, errors, _ = await asyncio.gather(process.stdout.read(), process.stderr.read(), process.wait())
+    return output, errors
+
+
+@asynccontextmanager
+async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator[Process]:
+    """Run mirror.py, at low priority unless containers will be waiting for it."""
+    prefix = ("setpriv", "--pdeathsig", "KILL") if urgent else await asyncio.to_thread(launcher)
+    process = await _start(*prefix, *_PYTHON, mirror.__file__, *arguments)
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await _finish(process)
+
+
+async def _result(process: Process) -> str:
+    """Wait for mirror.py, and return the rest of its output."""
+    output, errors = await _finish(process)
+    if process.returncode == mirror.CHANGED:
+        raise DisturbedError("a process outside its containers is writing to it")
+    if process.returncode:
+        reason = errors.decode(errors="replace").strip().rpartition("\n")[2] or "it was interrupted"
+        raise _copy_error(reason)
+    return output.decode().strip()
+
+
+def _copy_error(reason: str) -> VolumeError:
+    advice = f"; free some, {_INSTEAD}" if "space" in reason else ""
+    return VolumeError(f"cannot make a local copy of the volume: {reason}{advice}")
+
+
+async def _read_line(process: Process) -> bytes:
+    assert process.stdout is not None
+    return (await process.stdout.readline()).strip()
+
+
+def _write_line(process: Process) -> None:
+    assert process.stdin is not None
+    if not process.stdin.is_closing():
+        process.stdin.write(b"\n")
+
+
+class _Freeze:
+    """Implements `Freeze` with a waiting mirror.py."""
+
+    def __init__(
+        self, owner: EngineLiveVolumes, copier: Process, containers: list[str], limit: float
+    ) -> None:
+        self._owner, self._copier, self._containers, self._limit = owner, copier, containers, limit
+        self._freezer: Process | None = None
+        self._began = 0.0
+
+    async def begin(self) -> None:
+        self._began = asyncio.get_running_loop().time()
+        if not self._containers:
+            return
+        try:
+            await asyncio.to_thread(self._owner.record.write_text, " ".join(self._containers))
+        except OSError as error:
+            raise VolumeError(f"cannot write {self._owner.record}: {error.strerror}") from error
+        arguments = self._owner.socket, str(self._limit), *self._containers
+        self._freezer = await _start(*_PYTHON, freezer.__file__, *arguments)
+        try:
+            async with asyncio.timeout_at(self._began + self._limit):
+                answer = await _read_line(self._freezer)
+        except TimeoutError:
+            answer = b""
+        if answer != b"frozen":
+            raise DisturbedError("one of its containers could not be paused in time")
+
+    async def copy(self) -> None:
+        _write_line(self._copier)
+        try:
+            async with asyncio.timeout_at(self._began + self._limit):
+                done = await _read_line(self._copier)
+        except TimeoutError:
+            raise self._timeout_error() from None
+        if not done:
+            await _result(self._copier)
+
+    async def end(self) -> float:
+        if self._freezer is None:
+            return 0.0
+        seconds, _ = await _finish(self._freezer)
+        if status := self._freezer.returncode:
+            raise (
+                self._timeout_error()
+                if status == freezer.TIMED_OUT
+                else DisturbedError("the freeze broke off")
+            )
+        return float(seconds)
+
+    async def close(self) -> None:
+        """End the freeze, also if the freezer was killed."""
+        if self._freezer is not None:
+            await _finish(self._freezer)
+            if self._freezer.returncode in (0, freezer.TIMED_OUT, freezer.NOT_PAUSED):
+                self._owner.record.unlink(missing_ok=True)
+        await self._owner.thaw_abandoned()
+
+    def _timeout_error(self) -> VolumeError:
+        return VolumeError(
+            f"the last changes were not copied within the freeze's limit of {self._limit:g}s: raise it with "
+            f"'swarmpy snapshot configure --freeze-timeout', {_INSTEAD}"
+        )
+
+
+class EngineLiveVolumes:
+    """Implements `LiveVolumes` for the Engine at `socket`, which `client` is connected to."""
+
+    def __init__(self, client: DockerClient, socket: str, state_dir: Path) -> None:
+        self._client, self.socket, self.record = client, socket, state_dir / FROZEN_FILE
+
+    async def writers(self, names: Collection[str]) -> list[Writer]:
+        """Return the running containers that mount any of the volumes read-write."""
+        found, filters = [], json.dumps({"volume": sorted(names)})
+        for item in await self._client.request("GET", "/containers/json", query={"filters": filters}):
+            written = frozenset(one.get("Name", "") for one in item.get("Mounts") or () if one.get("RW"))
+            if written.isdisjoint(names):
+                continue
+            try:
+                details = await self._client.request("GET", f"/containers/{item['Id']}/json")
+            except EngineError as error:
+                if error.missing:
+                    continue
+                raise
+            state, service = details["State"], (item.get("Labels") or {}).get(SERVICE_LABEL, "")
+            name = details["Name"].lstrip("/")
+            found.append(Writer(item["Id"], name, service, written, state["StartedAt"], state["Paused"]))
+        return sorted(found, key=lambda writer: writer.id)
+
+    async def run_command(self, writer: Writer, command: str) -> None:
+        """Run a command with /bin/sh. The Engine cannot stop one, so an interrupted snapshot leaves it
+        running.
+        """
+        path, arguments = f"/containers/{writer.id}", ["-c", command]
+        for key in (await self._client.request("GET", f"{path}/json")).get("ExecIDs") or ():
+            with suppress(EngineError):  # it has ended
+                await self._exit_code(key, arguments)
+        body = {"Cmd": ["/bin/sh", *arguments], "AttachStderr": True}
+        key, output = (await self._client.request("POST", f"{path}/exec", body=body))["Id"], b""
+        async with self._client.stream("POST", f"/exec/{key}/start", body={}) as response:
+            async for data in response.content.iter_any():
+                output = _FRAME_HEADER.sub(b"", output + data)[-MAX_OUTPUT_BYTES:]
+        if status := await self._exit_code(key, arguments):
+            text = " ".join(output.decode(errors="replace").split())
+            logger.warning(
+                "snapshot command failed: container=%s status=%s output=%r", writer.name, status, text
+            )
+            raise VolumeError(
+                f"the snapshot command in {writer.name} exited with status {status}: see its error output in "
+                "that node's daemon log"
+            )
+
+    async def _exit_code(self, key: str, arguments: list[str]) -> int:
+        """Wait until an exec instance has ended, if it has these arguments."""
+        while True:
+            found = await self._client.request("GET", f"/exec/{key}/json")
+            if not found["Running"] or found["ProcessConfig"].get("arguments") != arguments:
+                return -1 if found["ExitCode"] is None else int(found["ExitCode"])
+            await asyncio.sleep(EXEC_POLL_INTERVAL)
+
+    async def fingerprint(self, volume: LocalVolume, quiet: float) -> str:
+        """Return a hash of the signatures of the volume's files, or ""."""
+        async with _mirror("fingerprint", volume.mountpoint, str(quiet)) as process:
+            try:
+                return await _result(process)
+            except DisturbedError:
+                return ""
+
+    async def has_copy(self, volume: LocalVolume) -> bool:
+        """Return whether the volume has a copy."""
+        return await asyncio.to_thread(os.path.isdir, self.directory(volume, copy=True))
+
+    def directory(self, volume: LocalVolume, *, copy: bool) -> str:
+        """Return the Engine's directory for the volume, or that of the copy."""
+        parent = Path(volume.mountpoint).parent
+        return str(parent / COPY_DIRECTORY if copy else parent)
+
+    async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
+        """Make one pass. A copy that fails is removed, since it may have filled the disk."""
+        try:
+            if not await self.has_copy(volume):
+                size = await files.disk_usage(Path(volume.mountpoint))
+                await asyncio.to_thread(mirror.check_room, volume.mountpoint, size)
+            async with _mirror("update", *self._paths([volume])) as process:
+                while (line := await _read_line(process)).isdigit():
+                    progress(int(line))
+                await _result(process)
+        except OSError as error:
+            raise _copy_error(str(error.strerror)) from error
+        except VolumeError:
+            await self.remove_copy(volume)
+            raise
+
+    @asynccontextmanager
+    async def freeze(
+        self, volumes: Sequence[LocalVolume], writers: Sequence[Writer], limit: float
+    ) -> AsyncIterator[Freeze]:
+        """Start the last pass's process, so that the writers do not wait for that."""
+        async with AsyncExitStack() as stack:
+            copier = await stack.enter_async_context(_mirror("finish", *self._paths(volumes), urgent=True))
+            if not await _read_line(copier):
+                await _result(copier)
+            freeze = _Freeze(self, copier, [writer.id for writer in writers if not writer.paused], limit)
+            try:
+                yield freeze
+            finally:
+                await freeze.close()
+            await _result(copier)
+
+    async def remove_copy(self, volume: LocalVolume) -> None:
+        """Remove the volume's copy."""
+        try:
+            await asyncio.to_thread(shutil.rmtree, self.directory(volume, copy=True))
+        except OSError as error:
+            if error.errno != errno.ENOENT:
+                raise VolumeError(
+                    f"cannot remove the copy of volume {volume.name}: {error.strerror}"
+                ) from error
+
+    async def thaw_abandoned(self) -> None:
+        """Unpause the containers of a freeze whose freezer was killed, retrying until the Engine answers."""
+        with suppress(FileNotFoundError):
+            for container in (await asyncio.to_thread(self.record.read_text)).split():
+                await _finish(await _start(*_PYTHON, freezer.__file__, self.socket, "thaw", container))
+                logger.warning("container thawed after an interrupted snapshot: container=%s", container)
+            self.record.unlink()
+
+    def _paths(self, volumes: Sequence[LocalVolume]) -> list[str]:
+        pairs = ((one.mountpoint, f"{self.directory(one, copy=True)}/{DATA_DIRECTORY}") for one in volumes)
+        return [path for pair in pairs for path in pair]

@@ -1,0 +1,213 @@
+"""`RcloneGateway`: the `Gateway` port. It opens the repositories of grants, and shares rclone among them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import posixpath
+import shutil
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+
+from swarmpy.features.snapshots.adapter.restic import rclone
+from swarmpy.features.snapshots.adapter.restic.guard import Guard
+from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
+from swarmpy.features.snapshots.adapter.restic.relay import relay
+from swarmpy.features.snapshots.adapter.restic.session import Session
+from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.objects import Repository
+from swarmpy.model.snapshots import RESTIC_ID, SCRATCH, cluster_directory, is_volume_directory, within
+from swarmpy.ports import Channel, Stream
+
+logger = logging.getLogger(__name__)
+
+URL_TIMEOUT = 30.0
+MAX_URL_LENGTH = 200
+MAX_OPENING = 2
+"""How many repositories are opened at a time. restic takes half a second and 60 MB to derive a key."""
+REMOVAL_TIMEOUT = 120.0
+
+
+class _Listed(msgspec.Struct, rename="pascal"):
+    path: str
+    mod_time: datetime
+
+
+@dataclass(slots=True)
+class _Shared:
+    """An rclone, which runs while it has users."""
+
+    stack: AsyncExitStack = field(default_factory=AsyncExitStack)
+    starting: asyncio.Lock = field(default_factory=asyncio.Lock)
+    server: rclone.Server | None = None
+    users: int = 0
+
+
+class RcloneGateway:
+    """Implements `Gateway`. `cache` is a directory for temporary files."""
+
+    def __init__(self, restic: Restic, cache: Path) -> None:
+        self._restic, self._cache = restic, cache
+        self._servers = defaultdict[bytes, _Shared](_Shared)
+        self._keys: dict[bytes, MasterKey] = {}
+        """By the content of the repository's `config`, which is encrypted and therefore unique."""
+        self._opening = asyncio.Semaphore(MAX_OPENING)
+        self._extracts: dict[str, int] = {}
+        """The sizes of the scratch repositories on this node's disk, by name."""
+
+    async def check(self, storage: Repository) -> None:
+        """Test that rclone finds the main repository where restic does."""
+        if b"config" not in (await rclone.output(storage, "", "lsf", "--files-only") or b"").split():
+            raise ResticError(f"rclone finds no repository at {storage.location}: check the location")
+
+    async def repositories(self, storage: Repository, cluster_id: str) -> Mapping[str, Contents]:
+        """List the files of all repositories at once, except their data."""
+        root, found = cluster_directory(cluster_id), defaultdict[str, Contents](Contents)
+        patterns = (f"--include=/*/*/{name}" for name in ("config", "snapshots/*", "locks/*"))
+        command = ("lsjson", "--recursive", "--max-depth=4", "--files-only", "--no-mimetype", *patterns)
+        if (output := await rclone.output(storage, root, *command)) is None:
+            await self.check(storage)  # a mount that is gone has no such directory either
+        try:
+            files = msgspec.json.decode(output or b"[]", type=list[_Listed])
+        except msgspec.MsgspecError as error:
+            raise ResticError(f"cannot understand rclone's output: {error}") from None
+        for file in files:
+            volume, node_id, kind, *name = file.path.split("/")
+            if is_volume_directory(directory := f"{root}/{volume}/{node_id}"):
+                found[directory].locked |= kind == "locks"
+                if kind == "snapshots" and RESTIC_ID.fullmatch(name[0]):
+                    found[directory].snapshots[name[0]] = round(file.mod_time.timestamp() * 1e6) * 1000
+        return dict(found)
+
+    @asynccontextmanager
+    async def serve(self, stream: Stream, grants: Sequence[Grant]) -> AsyncIterator[list[Access]]:
+        """Serve a node. Raises ClusterError if it does not begin."""
+        try:
+            url = (await asyncio.wait_for(stream.recv(), URL_TIMEOUT)).get("url")
+        except TimeoutError:
+            url = None
+        if not isinstance(url, str) or len(url) > MAX_URL_LENGTH:
+            raise Unavailable("the node did not start its relay to the storage: see its daemon log")
+        async with AsyncExitStack() as servers:
+
+            async def open_repository(grant: Grant) -> tuple[rclone.Server, MasterKey]:
+                server = await servers.enter_async_context(self._server(grant.storage))
+                return server, await self._master_key(server, grant)
+
+            guards = {
+                str(number): Guard(grant, f"rest:{url}/{number}/", open_repository)
+                for number, grant in enumerate(grants)
+            }
+            session = Session(stream, guards, self._cache)
+            running = asyncio.create_task(session.run(), name="gateway")
+            try:
+                yield [guard.access for guard in guards.values()]
+            finally:
+                running.cancel()
+                await asyncio.wait([running])
+                await session.close()
+
+    @asynccontextmanager
+    async def scratch(self, storage: Repository, name: str) -> AsyncIterator[Grant]:
+        """Create the repository. One that a former leader has left under that name is removed first."""
+        grant = Grant(storage, f"{SCRATCH}/{name}")
+        await self._remove(grant)
+        try:
+            await self._create(grant)
+            yield grant
+        finally:
+            await self._remove(grant)
+
+    @asynccontextmanager
+    async def extract(self, storage: Repository, snapshot: str, name: str, size: int) -> AsyncIterator[Grant]:
+        """Copy to this node's disk if that takes less than half of its free space, or else to the storage."""
+        async with AsyncExitStack() as stack:
+            place = storage
+            if await asyncio.to_thread(self._free_space) > 2 * (size + sum(self._extracts.values())):
+                place = Repository(location=str(self._cache), password=storage.password)
+                self._extracts[name] = size
+                stack.callback(self._extracts.pop, name, None)
+            try:
+                grant = await stack.enter_async_context(self.scratch(place, name))
+            except ResticError as error:
+                raise ResticError(
+                    f"a worker gets a snapshot of 0.3.0 only as a copy, which cannot be made: {error}; free "
+                    "disk space on the leader, use credentials that may write, or restore to a manager"
+                ) from None
+            copy = within(place, grant.directory)
+            await self._restic.copy(storage, snapshot, copy.location)
+            if not (copied := await self._restic.snapshots(copy)):
+                raise ResticError(f"restic snapshot {snapshot[:8]} is not in the repository")
+            yield Grant(place, grant.directory, restore=copied[0].id)
+
+    async def relay(self, channel: Channel) -> None:
+        """Run the node's end."""
+        await relay(channel)
+
+    def _free_space(self) -> int:
+        """Also remove the copies that an earlier process has left. This blocks."""
+        for path in self._cache.glob(f"{SCRATCH}/*"):
+            if path.name not in self._extracts:
+                shutil.rmtree(path, ignore_errors=True)
+        with suppress(OSError):
+            self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+            return shutil.disk_usage(self._cache).free
+        return 0
+
+    @asynccontextmanager
+    async def _server(self, storage: Repository) -> AsyncIterator[rclone.Server]:
+        shared = self._servers[key := msgspec.json.encode(storage)]
+        shared.users += 1
+        try:
+            async with shared.starting:
+                if shared.server is None or shared.server.ended:
+                    shared.server = await shared.stack.enter_async_context(rclone.serving(storage))
+            yield shared.server
+        finally:
+            shared.users -= 1
+            if not shared.users:
+                del self._servers[key]
+                await shared.stack.aclose()
+
+    async def _master_key(self, server: rclone.Server, grant: Grant) -> MasterKey:
+        path, repository = f"{grant.directory}/config", within(grant.storage, grant.directory)
+        if (config := await server.read(path)) is None and not grant.restore:
+            await self._create(grant)
+            config = await server.read(path)
+        if config is None:
+            await self._restic.identify(repository)  # says better what is wrong
+            raise server.error()
+        if config not in self._keys:
+            async with self._opening:
+                self._keys[config] = MasterKey(await self._restic.master_key(repository))
+        return self._keys[config]
+
+    async def _create(self, grant: Grant) -> None:
+        """restic refuses to create a repository that exists. No directory is made where a mount is gone."""
+        repository = within(grant.storage, grant.directory)
+        if (path := Path(grant.storage.location)).is_absolute():
+            try:
+                for part in posixpath.dirname(grant.directory).split("/"):
+                    await asyncio.to_thread((path := path / part).mkdir, mode=0o700, exist_ok=True)
+            except OSError as error:
+                raise ResticError(f"cannot create {path}: {error.strerror}") from None
+        async with self._opening:
+            await self._restic.init(repository)
+
+    async def _remove(self, grant: Grant) -> None:
+        try:
+            async with asyncio.timeout(REMOVAL_TIMEOUT):
+                if await rclone.output(grant.storage, grant.directory, "lsf"):
+                    await rclone.output(grant.storage, grant.directory, "purge")
+        except (ResticError, TimeoutError) as error:
+            logger.warning(
+                "scratch repository not removed: directory=%s error=%r", grant.directory, str(error)
+            )

@@ -1,0 +1,283 @@
+"""Stream handlers that store this node's volumes in a repository (model/streams/snapshots.py).
+
+A volume that nothing has written to for a while is read directly, and checked afterwards. One in use is
+copied locally, the last changes with its writers frozen, and restic reads the copy. A freeze therefore never
+waits for the repository.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from itertools import count
+from pathlib import PurePath
+from typing import Any, NoReturn
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.port.live_volumes import DisturbedError, LiveVolumes, Writer
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.repository import write_file
+from swarmpy.model.calls import DONE, Done, NodeCall, R
+from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.ports import Body, Channel, EngineError, VolumeError, Volumes
+
+logger = logging.getLogger(__name__)
+
+QUIET_TIME = 60.0
+"""Seconds without a change after which a mounted volume is read directly."""
+QUIET_TIME_WITH_COPY = 24 * 3600.0
+"""Changing between the volume and its copy makes restic read every file, so a copy is not given up soon."""
+MAX_PASSES = 3
+SHORT_PASS = 3.0
+"""Passes before the freeze are repeated while one takes more than this many seconds."""
+
+Receive = Callable[[], Awaitable[Body]]
+
+
+class SnapshotStreams:
+    """Serves the snapshot streams of one node."""
+
+    def __init__(self, volumes: Volumes, live: LiveVolumes, restic: Restic) -> None:
+        self._volumes = volumes
+        self._live = live
+        self._restic = restic
+        self._copies = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By volume, held while its copy is in use. A former leader's request may still be ending."""
+
+    async def probe(self, channel: Channel, params: ss.ProbeParams) -> None:
+        """Serve `PROBE`."""
+        await _serve(ss.PROBE, channel, lambda _: self._probe(params))
+
+    async def save(self, channel: Channel, params: ss.SaveParams) -> None:
+        """Serve `SAVE`."""
+        await _serve(ss.SAVE, channel, lambda receive: self._save(channel, receive, params))
+
+    async def clean(self, channel: Channel, params: ss.CleanParams) -> None:
+        """Serve `CLEAN`."""
+        await _serve(ss.CLEAN, channel, lambda _: self._clean(params))
+
+    async def locks(self, channel: Channel, params: ss.LocksParams) -> None:
+        """Serve `LOCKS`."""
+        await _serve(ss.LOCKS, channel, lambda _: self._locks(params))
+
+    async def _probe(self, params: ss.ProbeParams) -> ss.ProbeReply:
+        tags = tags_of(PROBE, params.snapshot_id)
+        key = await write_file(self._restic, params.repository, PROBE, b"probe\n", params.host, tags)
+        return ss.ProbeReply(key)
+
+    async def _locks(self, params: ss.LocksParams) -> ss.LocksReply:
+        return ss.LocksReply([lock for lock in params.locks if await self._restic.has_ended(lock)])
+
+    async def _clean(self, params: ss.CleanParams) -> Done:
+        for volume in await self._volumes.find():
+            if volume.on_disk and volume.name not in params.keep:
+                async with self._copies[volume.name]:
+                    await self._live.remove_copy(volume)
+        return DONE
+
+    async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
+        async with AsyncExitStack() as locks:
+            for name in sorted(set(params.volumes)):
+                await locks.enter_async_context(self._copies[name])
+            volumes = [volume for volume in await self._volumes.find() if volume.name in params.volumes]
+            if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
+                raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
+            try:
+                outcomes = await _Save(self._live, self._restic, params, channel, receive).run(volumes)
+            except DisturbedError as error:
+                outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
+            return ss.SaveReply(outcomes)
+
+
+async def _serve(
+    call: NodeCall[Any, R], channel: Channel, run: Callable[[Receive], Coroutine[None, None, R]]
+) -> None:
+    """Reply with the result of `run`, or stop that as soon as the manager closes the stream."""
+    inbox: asyncio.Queue[Body] = asyncio.Queue(maxsize=2)
+
+    async def receive() -> NoReturn:
+        while True:
+            await inbox.put(await channel.recv())
+
+    work = asyncio.create_task(run(inbox.get))
+    watch: asyncio.Task[R] = asyncio.create_task(receive())
+    try:
+        await asyncio.wait([work, watch], return_when=asyncio.FIRST_COMPLETED)
+        result = work.result() if work.done() else watch.result()
+    except (EngineError, VolumeError, ResticError) as error:
+        raise FailedPrecondition(str(error)) from None
+    finally:
+        work.cancel()
+        watch.cancel()
+        await asyncio.gather(work, watch, return_exceptions=True)
+    await channel.send(call.encode_reply(result))
+
+
+class _Save:
+    """One attempt to store some volumes as of one instant."""
+
+    def __init__(
+        self,
+        live: LiveVolumes,
+        restic: Restic,
+        params: ss.SaveParams,
+        channel: Channel,
+        receive: Receive,
+    ) -> None:
+        self._live = live
+        self._restic = restic
+        self._params = params
+        self._channel = channel
+        self._receive = receive
+        self._methods: dict[str, str] = {}
+        self._fingerprints: dict[str, str] = {}
+        """Of each volume that is read as unchanged."""
+        self._unmounted: set[str] = set()
+        self._parents: dict[str, ss.Parent] = {}
+        self._frozen_for = 0.0
+
+    async def run(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
+        """Return an outcome for each volume. An error that concerns their common instant is raised."""
+        writers = await self._live.writers(self._params.volumes)
+        deadline = asyncio.get_running_loop().time() + self._params.command_timeout
+        for writer in writers:
+            if command := self._params.commands.get(writer.service_id):
+                await self._run_command(writer, command, deadline)
+                self._methods |= dict.fromkeys(writer.volumes, ss.COMMAND)
+        if any(name not in self._methods for name in self._params.needs_command):
+            raise DisturbedError("the snapshot command cannot run, because its task is not running")
+        for volume in volumes:
+            if volume.name not in self._methods:
+                await self._choose_method(volume, in_use=any(volume.name in one.volumes for one in writers))
+        if copied := [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]:
+            await self._precopy(copied)
+            await self._freeze(copied)
+        else:
+            await self._await_turn()
+            await self._channel.send({"frozen": True})
+            await self._receive()
+        outcomes = [await self._upload(volume) for volume in volumes]
+        return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
+
+    async def _run_command(self, writer: Writer, command: str, deadline: float) -> None:
+        running = asyncio.create_task(self._live.run_command(writer, command))
+        try:
+            async with asyncio.timeout_at(deadline):
+                for minutes in count():  # the leader gives up on a node that is silent
+                    elapsed = f" ({minutes}m)" if minutes else ""
+                    self._report(f"running the snapshot command in {writer.name}{elapsed}")
+                    if (await asyncio.wait([running], timeout=60))[0]:
+                        break
+        except TimeoutError:
+            raise VolumeError(
+                f"the snapshot command in {writer.name} is still running after "
+                f"{self._params.command_timeout:g}s: restart the task if it hangs, or raise the limit with "
+                "'swarmpy snapshot configure --command-timeout'"
+            ) from None
+        finally:
+            running.cancel()
+        running.result()
+
+    async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
+        self._methods[volume.name] = ss.FREEZE
+        quiet = 0.0
+        if volume.name in self._params.changing:
+            return
+        if in_use:
+            quiet = QUIET_TIME_WITH_COPY if await self._live.has_copy(volume) else QUIET_TIME
+        else:
+            self._unmounted.add(volume.name)
+        if fingerprint := await self._live.fingerprint(volume, quiet):
+            self._methods[volume.name] = ss.UNCHANGED
+            self._fingerprints[volume.name] = fingerprint
+
+    async def _precopy(self, volumes: list[LocalVolume]) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(MAX_PASSES):
+            began = loop.time()
+            for volume in volumes:
+                self._report(f"copying {volume.name}")
+                await self._live.update_copy(volume, partial(self._report_bytes, f"copying {volume.name}"))
+            if loop.time() - began < SHORT_PASS:
+                return
+
+    async def _await_turn(self) -> None:
+        """Wait until the other nodes with volumes of the same services are ready too."""
+        await self._channel.send({"ready": True})
+        self._parents = msgspec.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
+
+    async def _freeze(self, volumes: list[LocalVolume]) -> None:
+        names = [volume.name for volume in volumes]
+        limit = self._params.freeze_timeout
+        writers = await self._live.writers(names)
+        now = None
+        async with self._live.freeze(volumes, writers, limit) as freeze:
+            await self._await_turn()
+            await freeze.begin()
+            await self._channel.send({"frozen": True})
+            await freeze.copy()
+            with suppress(TimeoutError):  # the freeze has ended by then, and `end` says so
+                async with asyncio.timeout(limit):
+                    now = await self._live.writers(names)
+                    await self._receive()
+            self._frozen_for = await freeze.end()
+        logger.info("volumes copied: volumes=%s frozen=%.2fs", ",".join(names), self._frozen_for)
+        if now != [dataclasses.replace(writer, paused=True) for writer in writers]:
+            raise DisturbedError("one of its containers started or stopped during the freeze")
+
+    async def _upload(self, volume: LocalVolume) -> ss.Outcome:
+        params = self._params
+        method = self._methods[volume.name]
+        parent = self._parents.get(volume.name)
+        # What was read during writes may be older than its timestamps say.
+        usable = parent is not None and parent.method == method
+        node_tag = f"node={params.node_name}".replace(",", "_")
+        self._report(f"storing {volume.name}")
+        try:
+            saved = await self._restic.backup(
+                params.repository or params.repositories[volume.name],
+                self._live.directory(volume, copy=method == ss.FREEZE),
+                DATA_DIRECTORY,
+                host=params.host,
+                tags=(*tags_of(VOLUME, params.snapshot_id), f"volume={volume.name}", node_tag),
+                parent=parent.restic_id if parent and usable else "",
+                live=method != ss.FREEZE,
+                progress=partial(self._report_bytes, f"storing {volume.name}"),
+            )
+        except ResticError as error:
+            return ss.Outcome(name=volume.name, method=method, error=str(error))
+        frozen_for = round(self._frozen_for * SECOND) if method == ss.FREEZE else 0
+        return ss.Outcome(
+            name=volume.name,
+            restic_id=saved.id,
+            method=method,
+            size=saved.size,
+            added=saved.added,
+            frozen_for=frozen_for,
+        )
+
+    async def _checked(self, volume: LocalVolume, outcome: ss.Outcome) -> ss.Outcome:
+        """Withdraw the outcome of a volume that was read as unchanged, and has changed."""
+        if outcome.error or volume.name not in self._fingerprints:
+            return outcome
+        started = volume.name in self._unmounted and await self._live.writers([volume.name])
+        if not started and await self._live.fingerprint(volume, 0) == self._fingerprints[volume.name]:
+            return outcome
+        return replace(outcome, restic_id="", error="it changed while it was read", disturbed=True)
+
+    def _report(self, text: str) -> None:
+        self._channel.try_send({"progress": text})
+
+    def _report_bytes(self, text: str, size: int) -> None:
+        self._report(f"{text} ({size >> 20:,} MiB)")

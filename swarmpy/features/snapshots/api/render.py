@@ -1,0 +1,107 @@
+"""The JSON of snapshots, of their settings, and of a volume's protection. None of it has credentials."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarmpy.api.render import Json, timestamp
+from swarmpy.features.snapshots.plan import schedule, status
+from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
+from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.specs import SECOND
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _time(instant: int) -> str | None:
+    return timestamp(instant) if instant else None
+
+
+def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
+    """Render the settings, with the times of the last complete snapshot and of the next."""
+    complete = status.last_complete(state)
+    return {
+        "location": item.repository.location,
+        "schedule": item.schedule,
+        "timezone": item.timezone or "UTC",
+        "keep": item.keep,
+        "exclude": item.exclude,
+        "freeze_timeout": item.freeze_timeout or schedule.DEFAULT_FREEZE_TIMEOUT,
+        "command_timeout": item.command_timeout or schedule.DEFAULT_COMMAND_TIMEOUT,
+        "verify_weeks": item.verify_weeks or DEFAULT_VERIFY_WEEKS,
+        "suspended": item.suspended,
+        "next_at": _time(schedule.due_at(now, state)),
+        "last_complete_at": _time(complete.started_at if complete else 0),
+        "overdue": status.is_overdue(now, state),
+    }
+
+
+def snapshot(item: Snapshot) -> Json:
+    """Render a snapshot or a verification."""
+    return {
+        "id": item.id,
+        "type": "verification" if item.verify else "snapshot",
+        "scheduled": item.scheduled,
+        "state": item.state,
+        "started_at": _time(item.started_at or item.requested_at),
+        "ended_at": _time(item.ended_at),
+        "progress": item.progress,
+        "errors": item.errors,
+        "restic_id": item.restic_id,
+        "stored": item.stored,
+        "size": item.size,
+        "added": item.added,
+        "retention": item.retention,
+        "retention_error": item.retention_error,
+        "volumes": [
+            {
+                "name": one.name,
+                "node": {"id": one.node_id, "name": one.node_name},
+                "last_good_at": _time(one.taken_at),
+                "restic_id": one.restic_id,
+                "directory": one.directory,
+                "size": one.size,
+                "method": one.method,
+                "frozen_for": one.frozen_for,
+                "error": one.error,
+                "retired": one.retired,
+            }
+            for one in item.volumes
+        ],
+    }
+
+
+def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None) -> list[Json]:
+    """Render the recent runs and the manifests in the repository, oldest first.
+
+    `manifests` is None if the repository could not be read. Otherwise, runs whose manifest is gone are left
+    out.
+    """
+    runs = {item.id: item for item in state.snapshots}
+    if manifests is not None:
+        stored = {"".join(item.values("snapshot")): item for item in manifests}
+        runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
+        runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
+    return [
+        snapshot(item) for item in sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
+    ]
+
+
+def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
+    def number(name: str) -> int:
+        return next((int(text) for text in manifest.values(name) if text.isdecimal() and len(text) < 19), 0)
+
+    return Snapshot(
+        id=key, state="complete" if "complete" in manifest.tags else "partial", restic_id=manifest.id,
+        started_at=number("started") * SECOND or manifest.time, stored=number("volumes"), size=number("size"),
+    )  # fmt: skip
+
+
+def volumes(now: int, state: ClusterState) -> dict[status.Key, Json]:
+    """Render the last good snapshot of each volume, also of those that are gone."""
+    return {
+        key: {"name": key[0], "node": {"id": key[1], "name": item.entry.node_name}, "size": item.entry.size}
+        | {"state": item.health, "last_good_at": _time(item.entry.taken_at), "error": item.error}
+        | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
+        for key, item in status.protections(now, state).items()
+    }

@@ -1,0 +1,242 @@
+"""Restores from snapshots: of one volume in a running cluster, or of a whole cluster on a new machine."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from aiohttp import web
+
+from swarmpy.api import lookup, render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit
+from swarmpy.api.context import ApiContext
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.resources import backup
+from swarmpy.api.resources.volumes import EVENTS, Output, check_name, natural_number
+from swarmpy.api.router import Route
+from swarmpy.api.volumes.moves import Emit
+from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
+from swarmpy.features.images.port import BlobStore
+from swarmpy.features.snapshots.api.repository import parse_repository
+from swarmpy.features.snapshots.api.volume_restores import (
+    find_manifest,
+    restic_errors,
+    run_request,
+    short_time,
+)
+from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.model.commands import CancelRestore, RestoreVolumes
+from swarmpy.model.errors import FailedPrecondition, Unimplemented
+from swarmpy.model.objects import Repository, Volume
+from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume
+from swarmpy.model.specs import SECOND
+from swarmpy.plan import images
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.volumes import sources
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.restores import is_restoring, restore_of
+from swarmpy.state.cluster_state import ClusterState
+
+
+class RestoresApi:
+    """Handlers for restores from snapshots."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Declare the routes."""
+        return [
+            Route("GET", "/swarmpy/v1/restores", self.list_restores),
+            Route(
+                "POST",
+                "/swarmpy/v1/volumes/{id}/restore",
+                self.restore_volume,
+                audit="volume restore started",
+            ),
+            Route(
+                "DELETE", "/swarmpy/v1/volumes/{id}/restore", self.cancel, audit="volume restore cancelled"
+            ),
+            Route(
+                "POST",
+                "/swarmpy/v1/restore/snapshot",
+                self.restore_cluster,
+                audit=(backup.RESTORED, backup.VERIFIED),
+            ),
+        ]
+
+    async def list_restores(self, _request: web.Request) -> web.Response:
+        """List the volumes whose restore runs, or waits for a node or for another attempt."""
+        state = await self._context.control().read_state()
+        return render.json_response({"restores": _restores(state)})
+
+    async def restore_volume(self, request: web.Request) -> web.StreamResponse:
+        """Restore a volume from the latest snapshot up to ?at=, and stream the progress."""
+        name = request.match_info["id"]
+        query = request.query
+        output = Output(request, EVENTS)
+        at = _time(request)
+        overwrite = body.strict_flag(request, "overwrite")
+        check_name(query.get("as") or name)
+        async with output.reporting():
+            control = self._context.control()
+            cluster = require_cluster(state := await control.read_state())
+            if cluster.snapshots is None:
+                raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
+            target = lookup.node(state, query["node"]).id if query.get("node") else ""
+            with restic_errors():
+                repository = cluster.snapshots.repository
+                cluster_id = query.get("cluster") or cluster.id
+                manifest = await find_manifest(self._restic(), repository, cluster_id, at)
+            state = await control.read_state()
+            entry = sources.choose_entry(state, manifest, name, source=query.get("from", ""), target=target)
+            command = sources.request(
+                state,
+                manifest,
+                entry,
+                self._context.new_id(),
+                target=target,
+                new_name=query.get("as", ""),
+                overwrite=overwrite,
+            )
+            for warning in _warnings(manifest, entry, command, chosen=bool(query.get("from"))):
+                await output.emit({"warning": warning})
+            fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
+            await audit(request, **fields)
+            await run_request(control, command, output.emit)
+        return output.response
+
+    async def cancel(self, request: web.Request) -> web.Response:
+        """Cancel a volume's restores, or that of the copy from the node ?from=."""
+        name = request.match_info["id"]
+        with plain_errors():
+            await self._context.submit(CancelRestore(name=name, node=request.query.get("from", "")))
+        await audit(request, volume=name)
+        return web.Response()
+
+    async def restore_cluster(self, request: web.Request) -> web.StreamResponse:
+        """Become the manager of the cluster in the repository that the body names, and stream the progress.
+
+        Nothing is ever written to the repository.
+        """
+        from swarmpy.features.snapshots.streams.cluster import load_state
+
+        dry_run = body.strict_flag(request, "dry_run")
+        output = Output(request, EVENTS)
+        at = _time(request)
+        grace = backup.grace_period(request, default=0)
+        repository = parse_repository(await body.read_required_object(request))
+        if not dry_run and self._context.local.view().state != "inactive":
+            raise HttpError(503, backup.ALREADY_MEMBER)
+        async with output.reporting():
+            with restic_errors():
+                manifest = await find_manifest(
+                    self._restic(), repository, request.query.get("cluster", ""), at
+                )
+                if manifest.cluster is None:
+                    raise FailedPrecondition(
+                        f"the snapshot of {short_time(manifest.taken_at)} has no cluster state: choose "
+                        "another with --at"
+                    )
+                opened = await load_state(self._restic(), repository, manifest.cluster)
+            recovery = prepare(opened.state, manifest, repository, grace=grace)
+            await output.emit({"backup": backup.summary(opened), "snapshot": _summary(manifest, recovery)})
+            for entry in manifest.volumes:
+                if entry not in recovery.skipped and (caveat := sources.caveat(entry)):
+                    await output.emit({"warning": caveat})
+            if dry_run:
+                await audit(request, backup.VERIFIED, cluster=manifest.cluster_id, snapshot=manifest.id)
+            else:
+                with (store := self._store()).hold():  # until the state that refers to the blobs is in use
+                    await self._load_images(repository, manifest.cluster, recovery.state, store, output.emit)
+                    manager = await backup.become_manager(self._context, request, recovery.state, grace)
+                await output.emit({"manager": manager})
+        return output.response
+
+    async def _load_images(
+        self, repository: Repository, saved: SavedCluster, state: ClusterState, store: BlobStore, emit: Emit
+    ) -> None:
+        from swarmpy.features.snapshots.streams.cluster import load_images
+
+        wanted = images.blob_sizes(state.images)
+        due = 0.0
+
+        async def progress(size: int) -> None:
+            nonlocal due
+            if (now := time.monotonic()) >= due:
+                due = now + PROGRESS_INTERVAL
+                await emit({"volume": "images", "bytes": size, "total": sum(wanted.values())})
+
+        if wanted:
+            await emit({"message": "Restoring the pushed images"})
+            with restic_errors():
+                await load_images(self._restic(), repository, saved, wanted, store, progress)
+        stored = store.digests()
+        for image in state.images:
+            if not stored.issuperset(blob.digest for blob in image.blobs):
+                await emit({"warning": f"the snapshot lacks image {image.name}: push or deploy it again"})
+
+    def _restic(self) -> Restic:
+        if (restic := self._context.restic()) is None:
+            raise Unimplemented("this node cannot read snapshots")
+        return restic
+
+    def _store(self) -> BlobStore:
+        if self._context.images is None:
+            raise Unimplemented("this node cannot store images")
+        return self._context.images.store
+
+
+def _time(request: web.Request) -> int | None:
+    seconds = natural_number(request, "at", "a Unix time in seconds")
+    return None if seconds is None else seconds * SECOND
+
+
+def _warnings(
+    manifest: Manifest, entry: SavedVolume, command: RestoreVolumes, *, chosen: bool
+) -> Iterator[str]:
+    """Unless the user has `chosen` the entry, name the other copies of its data."""
+    restored = {restore.snapshot for restore in command.restores.values()}
+    for other in manifest.volumes:
+        if other.restic_id in restored:
+            yield from filter(None, [sources.caveat(other)])
+        elif not chosen and other.name == entry.name and other.users in ((), entry.users):
+            copy = f"node {other.node_name} as of {short_time(other.taken_at)}"
+            yield f"the snapshot also has the copy of {copy}: see --from"
+
+
+def _volume(volume: Volume) -> dict[str, Any]:
+    return {"name": volume.name, "from": volume.node_name, "users": [user.name for user in volume.users]}
+
+
+def _restores(state: ClusterState) -> list[render.Json]:
+    pending = sorted(
+        filter(is_restoring, state.restoring_volumes()), key=lambda one: (one.name, one.node_name)
+    )
+    return [
+        {
+            **_volume(volume),
+            "taken_at": render.timestamp(restore.taken_at),
+            "to": node_name(state, restore.target) if restore.target else "",
+            "phase": restore.phase,
+            "bytes": restore.copied,
+            "total": restore.total,
+            "error": restore.error,
+            "failed": restore.phase == "failed" or bool(restore.failed_on),
+        }
+        for volume, restore in zip(pending, map(restore_of, pending), strict=True)
+    ]
+
+
+def _summary(manifest: Manifest, recovery: Recovery) -> render.Json:
+    return {
+        "id": manifest.id,
+        "taken_at": render.timestamp(manifest.taken_at),
+        "errors": list(manifest.errors),
+        "volumes": _restores(recovery.state),
+        "missing": [_volume(volume) | {"node_id": volume.node_id} for volume in recovery.missing],
+        "skipped": [{"name": entry.name, "from": entry.node_name} for entry in recovery.skipped],
+    }

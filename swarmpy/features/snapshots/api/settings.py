@@ -1,0 +1,191 @@
+"""Changes the snapshot settings, once the repository has been tested from every node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from swarmpy.api.context import ApiContext
+from swarmpy.api.errors import HttpError
+from swarmpy.features.snapshots.api.repository import parse_repository
+from swarmpy.features.snapshots.plan import isolation
+from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED, check_settings
+from swarmpy.features.snapshots.plan.schedule import DEFAULT_SCHEDULE, settings_of
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.nodes import probe_gateway, probe_repository, remove_copies
+from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
+from swarmpy.model.commands import ConfigureSnapshots
+from swarmpy.model.objects import Repository, SnapshotSettings
+from swarmpy.model.snapshots import host_of
+from swarmpy.model.streams.snapshots import ProbeParams
+from swarmpy.plan import levels
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.fan_out import ask_each
+
+DEFAULT_KEEP_LAST = 5
+"""restic keeps only the latest of each hour or day. Without this, a snapshot taken just after an accident
+would remove the one from before it.
+"""
+
+
+class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The request's body. None keeps a setting."""
+
+    repository: dict[str, Any] | None = None
+    schedule: str | None = None
+    timezone: str | None = None
+    keep: dict[str, int] | None = None
+    exclude: tuple[str, ...] | None = None
+    freeze_timeout: int | None = None
+    command_timeout: int | None = None
+    verify_weeks: int | None = None
+    resume: bool = False
+    test: bool = False
+    force: bool = False
+
+
+def restic_of(context: ApiContext) -> Restic:
+    """Return this node's restic. Raises HttpError."""
+    if (restic := context.restic()) is None:
+        raise HttpError(501, "this node cannot run restic")
+    return restic
+
+
+def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotSettings:
+    """Return the new settings. Raises HttpError or InvalidArgument.
+
+    Stored credentials are never used for another location.
+    """
+    given = update.repository or {}
+    if old is None and not given.get("location"):
+        raise HttpError(400, NOT_CONFIGURED)
+    same = old is not None and given.get("location", old.repository.location) == old.repository.location
+    repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
+    base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
+    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout", "verify_weeks")
+    changes = {name: value for name in names if (value := getattr(update, name)) is not None}
+    if update.keep:
+        changes["keep"] = {"last": DEFAULT_KEEP_LAST} | update.keep
+    new = replace(
+        base, repository=repository, suspended=base.suspended and same and not update.resume, **changes
+    )
+    check_settings(new)
+    if not same or (new.schedule, new.timezone, new.suspended) != (
+        base.schedule,
+        base.timezone,
+        base.suspended,
+    ):
+        new = replace(new, since=now)
+    return new
+
+
+async def configure(context: ApiContext, update: Update, request_id: str) -> dict[str, Any]:
+    """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
+    state = await context.control().read_state()
+    levels.require(state, [levels.SNAPSHOTS])
+    old = settings_of(state)
+    new = updated(context.clock.now(), old, update)
+    result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
+    if update.repository or update.resume or update.test:
+        is_new = old is None or old.repository.location != new.repository.location
+        if is_new and not update.force:
+            await _refuse_own_disk(context, state, new.repository)
+        if levels.is_available(state, levels.ISOLATED_SNAPSHOTS):
+            new = replace(new, legacy_nodes=isolation.legacy_nodes(state))
+        result = await _test(context, state, new, may_create=is_new)
+    if result["failed"] and not update.force:
+        raise HttpError(
+            400,
+            "the repository does not work from every node, so nothing was changed:\n"
+            + "".join(f"  {item['node']}: {item['error']}\n" for item in result["failed"])
+            + "Repair these nodes, or use --force to take snapshots that lack their volumes.",
+        )
+    if new != old:
+        await _follow_password(context, state, old, new)
+        if settings_of(await context.control().read_state()) != old:
+            raise HttpError(409, "the snapshot settings were changed meanwhile: try again")
+        await context.submit(ConfigureSnapshots(request_id=request_id, settings=new))
+    return result
+
+
+async def _follow_password(
+    context: ApiContext, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
+) -> None:
+    """The user has changed the main repository's password. The volumes' repositories must have the same."""
+    if old is None or old.legacy_nodes is None or old.repository.location != new.repository.location:
+        return
+    if old.repository.password == new.repository.password:
+        return
+    try:
+        found = await VolumeRepositories.find(restic_of(context), new.repository, require_cluster(state).id)
+        errors = await found.change_password(old.repository.password)
+    except ResticError as error:
+        errors = [str(error)]
+    if errors:
+        raise HttpError(
+            400,
+            f"the repositories of some volumes still have the old password: {'; '.join(errors)}. "
+            "Keep both passwords, and run the command again",
+        )
+
+
+async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository: Repository) -> None:
+    """With several nodes, the test shows whether a path is shared. With one, it would pass on any disk."""
+    if len(state.nodes) == 1 and await restic_of(context).is_local(repository):
+        raise HttpError(
+            400,
+            f"{repository.location} is not on a network file system, so the snapshots would be lost with the "
+            "only node: mount other storage there, use S3 or SFTP, or accept that with --force",
+        )
+
+
+async def _test(
+    context: ApiContext, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
+) -> dict[str, Any]:
+    """A repository in use is never created again: it may be missing only because its mount is."""
+    restic, repository, created = restic_of(context), settings.repository, False
+    direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]
+    others = [node for node in state.nodes if not isolation.gets_credentials(settings, node)]
+    params = ProbeParams(
+        repository=repository, host=host_of(require_cluster(state).id), snapshot_id=context.new_id()
+    )
+    try:
+        try:
+            await restic.identify(repository)
+        except ResticError as error:
+            if not (error.missing and may_create):
+                raise
+            await restic.init(repository)
+            created = True
+        problems = await probe_repository(context.control().open_stream, restic, direct, params)
+        if settings.legacy_nodes is not None:
+            problems |= await probe_gateway(context.control().open_stream, restic.gateway, others, params)
+    except ResticError as error:
+        name = state.nodes[context.local.view().node_id].hostname
+        advice = "; to start a new one there, use --disable first" if error.missing else ""
+        raise HttpError(400, f"cannot use the repository from node {name}: {error}{advice}") from None
+    names = sorted((node.hostname, node.id) for node in state.nodes)
+    return {
+        "created": created,
+        "tested": [name for name, key in names if key not in problems],
+        "failed": [
+            {"node": name, "error": problems[key].removeprefix(f"node {name}: ")}
+            for name, key in names
+            if key in problems
+        ],
+    }
+
+
+async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:
+    """Remove the settings and the nodes' local copies, and return the nodes that still have theirs."""
+    control = context.control()
+    if settings_of(state := await control.read_state()) is not None:
+        await context.submit(ConfigureSnapshots(request_id=request_id, settings=None))
+    nodes = [node for node in state.nodes if levels.node_level(node.description) >= levels.SNAPSHOTS.level]
+    problems = await ask_each(nodes, lambda node: remove_copies(control.open_stream, node))
+    return {
+        "failed": [{"node": state.nodes[key].hostname, "error": error} for key, error in problems.items()]
+    }

@@ -1,0 +1,121 @@
+"""Finds a snapshot's manifest, and follows a requested restore in the cluster state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from swarmpy.api import render
+from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
+from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
+from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
+from swarmpy.model.commands import RestoreVolumes
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, error_from_name
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Repository, Volume
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, host_of
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.volumes.mounts import node_name, user_of
+from swarmpy.plan.volumes.moves import next_tasks
+from swarmpy.plan.volumes.restores import restore_of
+from swarmpy.ports import ControlPlane
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.volume_move import wait_running
+
+
+@contextmanager
+def restic_errors() -> Iterator[None]:
+    """Convert the block's ResticError to a ClusterError."""
+    try:
+        yield
+    except ResticError as error:
+        raise FailedPrecondition(f"cannot read the repository: {error}") from None
+
+
+def short_time(at: int) -> str:
+    """Format a time (ns) to the second, as --at accepts it."""
+    return f"{render.timestamp(at)[:19]}Z"
+
+
+async def find_manifest(restic: Restic, repository: Repository, cluster_id: str, at: int | None) -> Manifest:
+    """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
+    One that began in that very second counts too, because listings show that time.
+
+    Raises ClusterError or ResticError.
+    """
+    try:
+        stored = manifests(await restic.snapshots(repository))
+    except IncompleteListingError as error:
+        return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
+    latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
+    clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
+    own = [item for item in stored if not cluster_id or item.host == host_of(cluster_id)]
+    if not stored:
+        raise NotFound("the repository has no snapshot of a cluster: check its location")
+    if not own or (not cluster_id and len(latest) > 1):
+        raise InvalidArgument(
+            f"the repository has snapshots of cluster {clusters}: choose one with --cluster"
+        )
+    earlier = [
+        item for item in own if at is None or item.time <= at or f"started={at // SECOND}" in item.tags
+    ]
+    if not earlier:
+        raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
+    return await read_manifest(restic, repository, earlier[-1].id)
+
+
+def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:
+    """Return the manifest that began at `at`. Which one is the latest is unknown, so the user must choose."""
+    own = [item for item in manifests(error.readable) if not cluster_id or item.host == host_of(cluster_id)]
+    named = [item for item in own if at is not None and f"started={at // SECOND}" in item.tags]
+    if len({item.host for item in named}) == 1:
+        return named[-1]
+    times = [int(text) for item in own for text in item.values("started") if text.isdecimal()]
+    if not times:
+        raise error
+    raise FailedPrecondition(
+        f"{error}. A newer snapshot may be among them. To go on with a readable one, give its exact time; "
+        f"the latest is --at {short_time(times[-1] * SECOND)}"
+    )
+
+
+async def run_request(control: ControlPlane, command: RestoreVolumes, emit: Emit) -> None:
+    """Submit a restore, and return once its tasks run. It does not depend on this. Raises ClusterError."""
+    restore_id = next(iter(command.restores.values())).id
+    await control.submit(command)
+    state, shown = await control.read_state(), set[tuple[str, str, int]]()
+    while pending := [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]:
+        for volume in pending:
+            await _show(state, volume, shown, emit)
+        state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)  # outlasts an election
+    restored = [item for item in state.volumes if item.restored_by == restore_id]
+    if len(restored) < len(command.restores):
+        raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
+    names, node_id = tuple(sorted(item.name for item in restored)), restored[0].node_id
+    node = node_name(state, node_id)
+    await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
+    if slots := _live_slots(state, names, node_id):
+        await emit({"message": f"Starting the tasks on {node}"})
+        if not await wait_running(control, names, node_id, slots):
+            await emit({"warning": f"the tasks are not running on {node} yet: see `swarmpy explain`"})
+
+
+def _live_slots(state: ClusterState, names: tuple[str, ...], node_id: str) -> int:
+    """Count the volumes' users that have a task to run."""
+    tasks = (*state.unassigned_tasks(), *state.tasks_on(node_id))
+    live = {user_of(task) for task in tasks if task.desired <= TaskState.RUNNING and not task.job}
+    return sum(user_of(task) in live for task in next_tasks(state, names, node_id))
+
+
+async def _show(state: ClusterState, volume: Volume, shown: set[tuple[str, str, int]], emit: Emit) -> None:
+    """Emit what is not in `shown` yet. Raises ClusterError if the restore has failed."""
+    restore = restore_of(volume)
+    if restore.phase == "failed":
+        raise error_from_name(restore.error_code, restore.error)
+    if restore.phase == "copying" and not any(key == volume.id for key, _, _ in shown):
+        taken, node = short_time(restore.taken_at), node_name(state, restore.target)
+        await emit({"message": f"Restoring volume {restore.name} as of {taken} on {node}"})
+    if restore.phase == "copying" and (step := (volume.id, restore.phase, restore.copied)) not in shown:
+        shown.add(step)
+        if restore.copied:
+            await emit({"volume": restore.name, "bytes": restore.copied, "total": restore.total or None})

@@ -1,0 +1,162 @@
+"""Handlers for `swarmpy snapshot create`, `verify` and `ls`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from swarmpy.cli.format.human import escape_control, format_bytes, parse_timestamp, short_id, truncate
+from swarmpy.cli.format.output import align_columns, echo, echo_lines, print_list, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
+from swarmpy.features.snapshots.cli.configure import TIMEOUT
+
+SNAPSHOTS = "/swarmpy/v1/snapshots"
+POLL_INTERVAL = 0.25
+OUTAGE_TIMEOUT = 60.0
+"""Seconds for which the managers may be unavailable, as during an election, before waiting is given up."""
+_HEADERS = {
+    "ID": "ID",
+    "Time": "TIME",
+    "Type": "TYPE",
+    "Status": "STATUS",
+    "Volumes": "VOLUMES",
+    "Size": "SIZE",
+    "Error": "ERROR",
+}
+_VOLUME_HEADERS = {
+    "ID": "VOLUME",
+    "Node": "NODE",
+    "Status": "STATUS",
+    "Time": "LAST GOOD",
+    "Size": "SIZE",
+    "ResticID": "RESTIC ID",
+    "Error": "ERROR",
+}
+_METHODS = {"unchanged": "not written to", "command": "after its command", "excluded": "excluded"}
+
+
+def create(parsed: ParsedArgs) -> int:
+    """Take a snapshot. Anything less than a complete one is an error."""
+    if (result := _run(parsed, verify=False)) is None:
+        return 0
+    rows = [
+        _volume_row(one) for one in result["volumes"] if not one["retired"] or one["method"] == "excluded"
+    ]
+    if rows and not parsed.get_bool("quiet"):
+        echo_lines(align_columns([["VOLUME", "NODE", "SIZE", "RESULT"], *rows]))
+    if result["retention_error"]:
+        warn(f"Warning: expired snapshots were not removed: {result['retention_error']}")
+    _require_complete(result, "is partial" if result["state"] == "partial" else "failed")
+    volumes = (
+        f"{result['stored']} volume{'' if result['stored'] == 1 else 's'} ({format_bytes(result['size'])})"
+    )
+    summary = f"Snapshot {short_id(result['id'])} is complete: the cluster state and {volumes}"
+    echo(result["id"] if parsed.get_bool("quiet") else f"{summary} in {_duration(result)}")
+    return 0
+
+
+def verify(parsed: ParsedArgs) -> int:
+    """Have the leader read the repository back."""
+    if (result := _run(parsed, verify=True)) is not None:
+        _require_complete(result, "failed")
+        count = f"{result['stored']} snapshot{'' if result['stored'] == 1 else 's'}"
+        echo(f"All data was read back without errors: {count} in {_duration(result)}")
+    return 0
+
+
+def _duration(result: dict[str, Any]) -> str:
+    return f"{parse_timestamp(result['ended_at']) - parse_timestamp(result['started_at']):.0f}s"
+
+
+def _require_complete(result: dict[str, Any], outcome: str) -> None:
+    if result["state"] != "complete":
+        errors = "".join(f"\n  {escape_control(error)}" for error in result["errors"])
+        raise CommandError(f"{result['type']} {short_id(result['id'])} {outcome}:{errors}")
+
+
+def _volume_row(volume: dict[str, Any]) -> list[str]:
+    stored = not volume["error"] and not volume["retired"]
+    how = _METHODS.get(volume["method"], f"frozen for {volume['frozen_for'] / 1e9:.2f}s")
+    result = "FAILED" if volume["error"] else f"stored, {how}" if stored else how
+    cells = volume["name"], volume["node"]["name"], format_bytes(volume["size"]) if stored else "-", result
+    return [escape_control(cell) for cell in cells]
+
+
+def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
+    """Start a snapshot or verification and return its result, or None with --detach."""
+    client = Client(parsed.host)
+    key = client.call("POST", SNAPSHOTS, query={"verify": str(verify)})["id"]
+    if parsed.get_bool("detach"):
+        echo(key)
+        return None
+    shown, answered_at = "", time.monotonic()
+    while True:
+        time.sleep(POLL_INTERVAL)
+        try:
+            result: dict[str, Any] = client.get(f"{SNAPSHOTS}/{key}")
+        except CommandError as error:
+            if isinstance(error, ApiError) and error.status < 500:
+                raise
+            if time.monotonic() - answered_at > OUTAGE_TIMEOUT:
+                raise CommandError(f"{error}; the cluster carries on: see 'swarmpy snapshot ls'") from None
+            continue
+        answered_at, pending = time.monotonic(), result["retention"] == "pending"
+        if result["ended_at"] and not pending:
+            return result
+        waiting = "waiting for an earlier snapshot or verification" if result["state"] == "queued" else ""
+        progress = "removing expired snapshots" if pending else waiting or result["progress"]
+        if progress not in ("", shown) and not parsed.get_bool("quiet"):
+            warn(escape_control(shown := progress))
+
+
+def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
+    error = "; ".join(item["errors"]) or item["retention_error"]
+    row = {
+        "ID": item["id"] if full else short_id(item["id"]),
+        "Time": item["started_at"][:19] + "Z",
+        "Type": item["type"],
+        "Status": item["state"],
+        "Volumes": str(item["stored"]) if item["restic_id"] else "",
+        "Size": format_bytes(item["size"]) if item["restic_id"] else "",
+        "Error": error if full else truncate(error, 100),
+        "ResticID": item["restic_id"][:8],
+    }
+    return {key: escape_control(value) for key, value in row.items()}
+
+
+def _saved_row(volume: dict[str, Any]) -> dict[str, str]:
+    row = {
+        "ID": volume["name"],
+        "Node": volume["node"]["name"],
+        "Status": volume["state"],
+        "Time": volume["last_good_at"][:19] + "Z" if volume["last_good_at"] else "never",
+        "Size": format_bytes(volume["size"]) if volume["last_good_at"] else "",
+        "ResticID": volume["restic_id"][:8],
+        "Directory": volume.get("directory", ""),
+        "Error": volume["error"],
+    }
+    return {key: escape_control(value) for key, value in row.items()}
+
+
+def ls(parsed: ParsedArgs) -> int:
+    """List snapshots. It is an error if the repository cannot be read."""
+    reply, format_ = Client(parsed.host, timeout=TIMEOUT).get(SNAPSHOTS), parsed.get_str("format")
+    items, quiet = reply["snapshots"], parsed.get_bool("quiet")
+    if quiet:
+        items = [item for item in items if item["restic_id"] and item["state"] == "complete"]
+    if parsed.get_bool("volumes"):
+        rows, headers = list(map(_saved_row, reply["volumes"])), _VOLUME_HEADERS
+    else:
+        rows, headers = [_row(item, full=quiet or bool(format_)) for item in items], _HEADERS
+    on_request = {"ResticID": "RESTIC ID"} | (
+        {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}
+    )
+    print_list(rows, headers | on_request, tuple(headers), format_=format_, quiet=quiet)
+    if reply["settings"]["suspended"]:
+        warn("Warning: snapshots are suspended since the restore: see 'swarmpy snapshot configure'")
+    elif reply["settings"]["overdue"]:
+        warn("Warning: a complete snapshot is overdue")
+    if reply["error"]:
+        raise CommandError(f"the list is incomplete, because the repository cannot be read: {reply['error']}")
+    return 0

@@ -1,0 +1,140 @@
+"""Command definitions for `swarmpy snapshot`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.commands.common_flags import FORMAT
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, LIST, POSITIVE_DURATION, STRING
+
+CREDENTIAL_FLAGS = (
+    Flag("cacert", STRING, "File with the CA certificate of an S3 server"),
+    Flag("env-file", STRING, "File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... for S3"),
+    Flag("known-hosts", STRING, "File with the host key of the SFTP server, as ssh-keyscan prints it"),
+    Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
+    Flag("ssh-key", STRING, "File with the private key for SFTP"),
+)
+SNAPSHOT_CHOICE = (
+    Flag("at", STRING, "Use the latest snapshot up to this time: a timestamp, or an age such as 36h"),
+    Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
+)
+_FOLLOW_FLAGS = (
+    Flag("detach", BOOL, "Print the ID and exit, instead of waiting for the result", short="d"),
+    Flag("quiet", BOOL, "Suppress progress output", short="q"),
+)
+
+GROUP = CommandGroup(
+    "snapshot",
+    "Back up the cluster and its volumes to a restic repository",
+    (
+        Command(
+            "configure",
+            "Set the repository, schedule and retention of snapshots, or show them",
+            "swarmpy.features.snapshots.cli.configure:configure",
+            flags=(
+                *CREDENTIAL_FLAGS,
+                Flag(
+                    "command-timeout",
+                    POSITIVE_DURATION,
+                    "Longest wait for a service's snapshot command (default 30m)",
+                ),
+                Flag(
+                    "disable",
+                    BOOL,
+                    "Stop taking snapshots and forget the credentials; the repository is kept",
+                ),
+                Flag(
+                    "exclude",
+                    LIST,
+                    'Volumes to leave out, by name or pattern; replaces the list ("none" for none)',
+                ),
+                Flag(
+                    "force",
+                    BOOL,
+                    "Accept a repository that some nodes cannot use, or on the only node's disk",
+                ),
+                Flag("freeze-timeout", POSITIVE_DURATION, "Longest time that a task is frozen (default 10s)"),
+                Flag("keep", STRING, 'Snapshots to keep, such as last=3,hourly=24,daily=7 (default "all")'),
+                Flag(
+                    "repo",
+                    STRING,
+                    "Repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or a mounted path",
+                ),
+                Flag("resume", BOOL, "Take snapshots again after the cluster was restored"),
+                Flag("schedule", STRING, 'Cron schedule, such as @hourly, or "none" (default @daily)'),
+                Flag("schedule-timezone", STRING, "IANA time zone of the schedule (default UTC)"),
+                Flag("test", BOOL, "Test the repository from every node, even if it is unchanged"),
+                Flag(
+                    "verify-weeks",
+                    STRING,
+                    'Read the repository back in this many weekly parts, or "none" (default 12)',
+                ),
+            ),
+            examples={
+                "Take a snapshot to S3 every day, and keep a week of them": (
+                    "swarmpy snapshot configure --repo s3:https://s3.example.com/backups \\\n"
+                    "  --password-file password --env-file s3.env --keep daily=7"
+                ),
+                "Show the settings": "swarmpy snapshot configure",
+            },
+        ),
+        Command(
+            "create",
+            "Take a snapshot of the cluster state, the pushed images and all volumes",
+            "swarmpy.features.snapshots.cli.handlers:create",
+            flags=_FOLLOW_FLAGS,
+            examples={
+                "Take a snapshot now, and wait for the result": "swarmpy snapshot create",
+            },
+        ),
+        Command(
+            "ls",
+            "List the snapshots in the repository, and recent failures",
+            "swarmpy.features.snapshots.cli.handlers:ls",
+            aliases=("list",),
+            flags=(
+                FORMAT,
+                Flag("quiet", BOOL, "Only display the IDs of complete snapshots", short="q"),
+                Flag(
+                    "volumes",
+                    BOOL,
+                    "List each volume's last good snapshot, also of removed volumes and lost nodes",
+                ),
+            ),
+            examples={
+                "Check when each volume was last stored": "swarmpy snapshot ls --volumes",
+            },
+        ),
+        Command(
+            "restore",
+            "Restore a volume from a snapshot, also one whose node is lost",
+            "swarmpy.features.snapshots.cli.restore:restore_volume",
+            args="[VOLUME]",
+            count=(0, 1),
+            completes="volume",
+            flags=(
+                *SNAPSHOT_CHOICE,
+                Flag("as", STRING, "Restore a second copy under this name"),
+                Flag("cancel", BOOL, "Cancel the volume's restore, instead of starting one"),
+                Flag("from", STRING, "Node that had the volume, if the name existed on several"),
+                Flag("list", BOOL, "List the restores that are running or waiting"),
+                Flag("node", STRING, "Target node (default: the volume's node, or one that suits its tasks)"),
+                Flag("overwrite", BOOL, "Replace data that the volume has, and restart its tasks"),
+                Flag("quiet", BOOL, "Suppress progress output", short="q"),
+            ),
+            examples={
+                "Restore yesterday's data as a second volume": (
+                    "swarmpy snapshot restore --at 24h --as shop_data_yesterday shop_data"
+                ),
+                "Replace a volume's data with its latest snapshot": (
+                    "swarmpy snapshot restore --overwrite shop_data"
+                ),
+            },
+        ),
+        Command(
+            "verify",
+            "Read all data in the repository back, and check it",
+            "swarmpy.features.snapshots.cli.handlers:verify",
+            flags=_FOLLOW_FLAGS,
+        ),
+    ),
+)

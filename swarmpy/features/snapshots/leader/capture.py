@@ -1,0 +1,350 @@
+"""Takes one snapshot: has the nodes store their volumes, and stores the cluster state and the manifest."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.features.images.port import BlobStore
+from swarmpy.features.snapshots.plan import selection
+from swarmpy.features.snapshots.plan.isolation import uses_gateway
+from swarmpy.features.snapshots.plan.manifest import Results, conclude
+from swarmpy.features.snapshots.plan.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
+from swarmpy.features.snapshots.plan.status import latest_stored
+from swarmpy.features.snapshots.port.gateway import Access, Grant
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.cluster import save_cluster
+from swarmpy.features.snapshots.streams.gateway import granted, with_cause
+from swarmpy.features.snapshots.streams.nodes import remove_copies
+from swarmpy.features.snapshots.streams.repository import (
+    manifests,
+    read_manifest,
+    tolerant_listing,
+    write_manifest,
+)
+from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
+from swarmpy.model.errors import ClusterError, Unavailable
+from swarmpy.model.objects import Node, Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import (
+    CLUSTER,
+    Manifest,
+    ResticSnapshot,
+    SavedCluster,
+    host_of,
+    tags_of,
+    volume_directory,
+)
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.pki.backup import SALT_BYTES
+from swarmpy.ports import Body, Clock, Entropy, Stream
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import OpenStream, open_call
+from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
+from swarmpy.streams.volume_copy import find_volumes
+
+MAX_ATTEMPTS = 3
+"""For volumes whose containers start or stop at the wrong moment, as in an update."""
+RETRY_INTERVAL = 2.0
+MAX_PROGRESS_LENGTH = 200
+MAX_CLEANUP_WAIT = 30.0
+"""Seconds for which a stored snapshot waits for the nodes to remove unused copies. The next one goes on."""
+MAX_SILENCE = 1800.0
+"""Seconds without progress after which a node is given up, so that its hung disk stops no other's snapshots.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Resources:
+    """The ports that snapshots need on the leader."""
+
+    open_stream: OpenStream
+    restic: Restic
+    blobs: BlobStore | None
+    clock: Clock
+    entropy: Entropy
+
+
+class Capture:
+    """One attempt at the snapshot `run` of `state`. It keeps what each node is doing in `activities`."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        state: ClusterState,
+        run: Snapshot,
+        settings: SnapshotSettings,
+        activities: dict[str, str],
+    ) -> None:
+        assert state.cluster is not None
+        self._resources = resources
+        self._state = state
+        self._run = run
+        self._settings = settings
+        self._restic = resources.restic
+        self._repository = settings.repository
+        self._host = host_of(state.cluster.id)
+        self._activities = activities
+        self._cluster_id = state.cluster.id
+        self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By node ID. A node works on one group at a time, apart from snapshot commands."""
+        self._previous: Manifest | None = None
+        self._previous_id = ""
+        self._listed: dict[str, ResticSnapshot] = {}
+        """What any listing of this attempt had, so that one that lacks something drops no entry."""
+        self._parents = defaultdict[str, dict[str, ss.Parent]](dict)
+        """By node ID and volume name."""
+        self._opened = asyncio.Event()
+        """Set once the repository has answered. Until then, nothing is frozen."""
+
+    async def run(self) -> Snapshot:
+        """Return the finished snapshot. Raises ResticError if it has no manifest."""
+        listings = await self._list_volumes()
+        results = Results(selection.select(self._state, self._settings, listings))
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._open_and_save_cluster(results))
+                for group in results.selection.groups:
+                    tasks.create_task(self._save_group(group, results))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        self._activities[""] = "writing the manifest"
+        stored = await self._read_repository()
+        now = self._resources.clock.now()
+        manifest, run = conclude(now, self._state, self._run, results, self._previous, stored)
+        run = replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
+        answered = [self._state.nodes[key] for key, listing in listings.items() if isinstance(listing, list)]
+        await self._remove_unused_copies(answered, results)
+        return run
+
+    async def _list_volumes(self) -> dict[str, list[LocalVolume] | str]:
+        listings: dict[str, list[LocalVolume] | str] = {}
+
+        async def ask(node: Node) -> str:
+            found = await find_volumes(self._resources.open_stream, node)
+            if names := tuple(volume.name for volume in found):  # only a survey includes the marks
+                found = await find_volumes(self._resources.open_stream, node, survey=names)
+            listings[node.id] = found
+            return ""
+
+        problems = await ask_each(self._state.nodes, ask)
+        return {**listings, **problems}
+
+    async def _read_repository(self) -> list[ResticSnapshot]:
+        """Return the restic snapshots, oldest first, and read the newest manifest among them."""
+        last = latest_stored(self._state)
+        needs = self._previous_id or (last.restic_id if last else "")
+        for item in await tolerant_listing(self._restic, self._repository, self._host, needs=needs):
+            if item.tags or item.id not in self._listed:
+                self._listed[item.id] = item
+        found = sorted(manifests(self._listed.values()), key=lambda item: (item.time, item.id))
+        if found and found[-1].id != self._previous_id:
+            self._previous_id = found[-1].id
+            self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
+        entries = self._previous.volumes if self._previous else ()
+        if self._settings.legacy_nodes is not None or any(entry.directory for entry in entries):
+            repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
+            self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
+        return sorted(self._listed.values(), key=lambda item: (item.time, item.id))
+
+    async def _open_and_save_cluster(self, results: Results) -> None:
+        self._activities[""] = "opening the repository"
+        present = {item.id for item in await self._read_repository()}
+        for entry in self._previous.volumes if self._previous else ():
+            node = self._state.nodes.get(entry.node_id)
+            if (
+                entry.restic_id in present
+                and node
+                and bool(entry.directory) == uses_gateway(self._settings, node)
+            ):
+                self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)
+        self._opened.set()
+        self._activities[""] = "storing the cluster state"
+        try:
+            ids, errors = await save_cluster(
+                self._restic,
+                self._repository,
+                self._state,
+                self._resources.blobs,
+                host=self._host,
+                tags=tags_of(CLUSTER, self._run.id),
+                now=self._run.started_at,
+                salt=self._resources.entropy.token(SALT_BYTES),
+            )
+        except (ResticError, ClusterError) as error:
+            results.errors.append(f"the cluster state: {error}")
+        else:
+            results.cluster = SavedCluster(
+                restic_ids=ids, snapshot_id=self._run.id, taken_at=self._run.started_at
+            )
+            results.errors += errors
+        del self._activities[""]
+
+    async def _save_group(self, group: selection.Group, results: Results) -> None:
+        changing: dict[str, set[str]] = {node_id: set() for node_id in group}
+        for attempt in range(MAX_ATTEMPTS):
+            await asyncio.sleep(attempt * RETRY_INTERVAL)
+            parts = [self._part(key, names, changing[key]) for key, names in group.items()]
+            instant = await self._attempt(parts)
+            for part in parts:
+                changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
+            if not any(one.disturbed for part in parts for one in part.outcomes):
+                break
+        for part in parts:
+            for outcome in part.outcomes:
+                key = outcome.name, part.node.id
+                results.outcomes[key] = outcome
+                results.instants[key] = instant
+
+    def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> _Part:
+        node = self._state.nodes[node_id]
+        services = {task.service_id for task in self._state.tasks_on(node_id)}
+        params = ss.SaveParams(
+            host=self._host,
+            snapshot_id=self._run.id,
+            node_name=node.hostname,
+            volumes=names,
+            freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
+            command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
+            commands={key: text for key, text in selection.commands(self._state).items() if key in services},
+            needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
+            changing=tuple(sorted(changing)),
+        )
+        if not uses_gateway(self._settings, node):
+            return _Part(node, replace(params, repository=self._repository), (), self._activities)
+        grants = [
+            Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
+        ]
+        return _Part(node, params, grants, self._activities)
+
+    async def _attempt(self, parts: list[_Part]) -> int:
+        """Take the nodes through the steps together, and return an instant at which all were frozen.
+
+        A node that fails drops out, and the others go on. A group with a snapshot command waits for its
+        turn only once that has ended, so that a command that hangs keeps no other group from being read.
+        """
+
+        async def everywhere(step: Callable[[_Part], Awaitable[None]]) -> None:
+            async with asyncio.TaskGroup() as tasks:
+                for part in parts:
+                    if not part.ended:
+                        tasks.create_task(part.take(step))
+
+        async def take_turn() -> None:
+            for node_id in sorted(part.node.id for part in parts if not part.ended):
+                await locks.enter_async_context(self._busy[node_id])
+
+        has_command = any(part.params.needs_command for part in parts)
+        async with AsyncExitStack() as locks, AsyncExitStack() as streams:
+            if not has_command:
+                await take_turn()
+            await everywhere(lambda part: part.prepare(streams, self._resources))
+            if has_command:
+                await take_turn()
+            await self._opened.wait()
+            await everywhere(lambda part: part.freeze(self._parents[part.node.id], alone=len(parts) == 1))
+            instant = self._resources.clock.now()
+            await everywhere(_Part.finish)
+        return instant
+
+    async def _remove_unused_copies(self, nodes: list[Node], results: Results) -> None:
+        keep = defaultdict[str, list[str]](list)
+        for (name, node_id), outcome in results.outcomes.items():
+            if outcome.method in ("", ss.FREEZE):
+                keep[node_id].append(name)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MAX_CLEANUP_WAIT):
+                await ask_each(
+                    nodes, lambda node: remove_copies(self._resources.open_stream, node, keep[node.id])
+                )
+
+
+class _Part:
+    """The leader's end of one `SAVE` stream. With the gateway, there is a grant for each volume."""
+
+    def __init__(
+        self, node: Node, params: ss.SaveParams, grants: Sequence[Grant], activities: dict[str, str]
+    ) -> None:
+        self.node = node
+        self.params = params
+        self._activities = activities
+        self._grants = grants
+        self._access: dict[str, Access] = {}
+        self._key = f"{node.id}/{params.volumes[0]}"
+        self.outcomes: list[ss.Outcome] = []
+        self.ended = False
+        self._exit = AsyncExitStack()
+        self._stream: Stream
+
+    async def take(self, step: Callable[[_Part], Awaitable[None]]) -> None:
+        """Run a step. If it fails, so do the node's volumes, and the stream is closed, which thaws them."""
+        try:
+            await step(self)
+        except (ClusterError, msgspec.ValidationError, TimeoutError) as error:
+            late = isinstance(error, TimeoutError)
+            message = "the node did not freeze its containers in time" if late else str(error)
+            self._end([ss.Outcome(name=name, error=message, disturbed=late) for name in self.params.volumes])
+        if self.ended:
+            await self._exit.aclose()
+
+    async def prepare(self, streams: AsyncExitStack, resources: Resources) -> None:
+        """Open the stream, and wait until the node has done all that it can without a freeze."""
+        streams.push_async_callback(self._exit.aclose)
+        if self._grants:
+            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
+            access = await self._exit.enter_async_context(granting)
+            self._access = dict(zip(self.params.volumes, access, strict=True))
+        params = replace(self.params, repositories={key: one.repository for key, one in self._access.items()})
+        opening = open_call(resources.open_stream, self.node, ss.SAVE, params)
+        self._stream = await self._exit.enter_async_context(opening)
+        await self._expect("ready")
+        self._activities.pop(self._key, None)
+
+    async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
+        """Have the node freeze. Other nodes wait for it, frozen, for at most half of their limit."""
+        wanted = {name: parents[name] for name in self.params.volumes if name in parents}
+        async with asyncio.timeout(None if alone else self.params.freeze_timeout / 2):
+            await self._stream.send({"freeze": msgspec.to_builtins(wanted)})
+            await self._expect("frozen")
+
+    async def finish(self) -> None:
+        """Let the node thaw once it has its copies, and wait until it has stored them."""
+        await self._stream.send({"thaw": True})
+        await self._expect("end")
+
+    async def _expect(self, key: str) -> None:
+        message = await self._receive()
+        while "progress" in message:
+            text = f"{self.node.hostname}: {message['progress']}"
+            self._activities[self._key] = text[:MAX_PROGRESS_LENGTH]
+            message = await self._receive()
+        if "end" in message:
+            self._end(ss.SAVE.decode_reply(message).end)
+        elif key not in message:
+            raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
+
+    async def _receive(self) -> Body:
+        try:
+            return await asyncio.wait_for(self._stream.recv(), MAX_SILENCE)
+        except TimeoutError:
+            raise Unavailable(
+                f"no progress for {MAX_SILENCE / 60:.0f} minutes: check its disk and Engine"
+            ) from None
+
+    def _end(self, outcomes: list[ss.Outcome]) -> None:
+        asked = (one for one in outcomes if one.name in self.params.volumes)
+        self.outcomes = [
+            replace(one, error=with_cause(one.error, self._access.get(one.name))[: 2 * MAX_ERROR_LENGTH])
+            if one.error
+            else one
+            for one in asked
+        ]
+        self.ended = True
+        self._activities.pop(self._key, None)

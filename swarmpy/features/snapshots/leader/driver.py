@@ -1,0 +1,203 @@
+"""Starts the scheduled snapshots, and carries out snapshots, retention and verifications one at a time.
+
+A new leader begins an unfinished snapshot again. What the last one stored is not transferred twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.leader.capture import Capture, Resources
+from swarmpy.features.snapshots.plan import retention, schedule, verification
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.snapshots.streams.gateway import isolate
+from swarmpy.features.snapshots.streams.locks import clear_locks
+from swarmpy.features.snapshots.streams.repository import forget_in_order, manifests, read_manifest
+from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.commands import RecordSnapshot, StartSnapshot
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.ids import random_id
+from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import MANIFEST, host_of
+from swarmpy.model.specs import SECOND
+from swarmpy.state.cluster_state import ClusterState
+
+logger = logging.getLogger(__name__)
+
+MAX_ATTEMPTS = 3
+"""How many leaders begin one snapshot. It could be the reason why they fail."""
+CLOCK_INTERVAL = 60.0
+"""Seconds between readings of the wall clock, which can be set at any time."""
+PROGRESS_INTERVAL = 3.0
+RETRY_INTERVAL = 1.0
+
+
+def _concerns(old: ClusterState, new: ClusterState) -> bool:
+    return old.cluster is not new.cluster or old.snapshots is not new.snapshots
+
+
+class SnapshotDriver:
+    """Runs during one term."""
+
+    def __init__(self, leader: LeaderContext, resources: Resources) -> None:
+        self._leader = leader
+        self._resources = resources
+        self._restic = resources.restic
+        self._clock = resources.clock
+        self._watch = leader.watch(_concerns)
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        with self._watch:
+            while True:
+                try:
+                    await self._step(self._watch.read())
+                except ClusterError as error:
+                    logger.warning("snapshot not advanced: error=%r", error.message)
+                    await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _step(self, state: ClusterState) -> None:
+        settings = schedule.settings_of(state)
+        run = schedule.next_run(state)
+        now = self._clock.now()
+        if settings is not None and run is not None:
+            await self._supervise(run, settings)
+        elif 0 < (due := schedule.due_at(now, state)) <= now:
+            await self._start(requested_at=now, verify=False)
+        elif requested_at := verification.due(now, state):
+            await self._start(requested_at=requested_at, verify=True)
+        else:
+            await self._watch.wait(min(CLOCK_INTERVAL, (due - now) / SECOND) if due else CLOCK_INTERVAL)
+
+    async def _start(self, *, requested_at: int, verify: bool) -> None:
+        key = random_id(self._resources.entropy.token)
+        run = Snapshot(id=key, verify=verify, scheduled=True, requested_at=requested_at)
+        await self._leader.submit(StartSnapshot(snapshot=run))
+
+    async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
+        stage = self._apply_retention if run.ended else self._carry_out
+        task = asyncio.create_task(stage(run, settings), name="snapshot")
+        task.add_done_callback(lambda _: self._watch.wake())
+        try:
+            await self._watch.wait_until(lambda state: task.done() or run.id not in state.snapshots)
+            if task.done():
+                task.result()
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _record(self, run: Snapshot) -> None:
+        await self._leader.submit(RecordSnapshot(snapshot=run))
+
+    async def _carry_out(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        activities: dict[str, str] = {}
+        if run.attempts >= MAX_ATTEMPTS:
+            run = replace(run, state="failed", errors=(f"the leader changed during {run.attempts} attempts",))
+        else:
+            run = replace(run, state="running", started_at=self._clock.now(), attempts=run.attempts + 1)
+            await self._record(run)
+            work = asyncio.create_task(self._work(run, settings, activities))
+            run = await self._follow(run, work, activities)
+        await self._record(replace(run, ended_at=self._clock.now(), progress=""))
+        log = logger.info if run.state == "complete" else logger.warning
+        phrase = "snapshot verification" if run.verify else "snapshot"
+        log("%s ended: id=%s state=%s errors=%r", phrase, run.id, run.state, "; ".join(run.errors))
+
+    async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
+        activities[""] = "opening the repository"
+        await self._clear_locks(settings.repository)
+        await isolate(self._leader.state, self._restic.gateway, self._leader.submit)
+        settings = schedule.settings_of(self._leader.state) or settings
+        await (await self._volume_repositories(settings)).clear_locks(
+            self._resources.open_stream, list(self._leader.state.nodes)
+        )
+        if run.verify:
+            return await self._verify(run, settings, partial(activities.__setitem__, ""))
+        return await Capture(self._resources, self._leader.state, run, settings, activities).run()
+
+    async def _clear_locks(self, repository: Repository) -> None:
+        await clear_locks(self._resources.open_stream, self._restic, repository, self._leader.state.nodes)
+
+    async def _volume_repositories(self, settings: SnapshotSettings) -> VolumeRepositories:
+        assert self._leader.state.cluster is not None
+        if settings.legacy_nodes is None:
+            return VolumeRepositories(self._restic, settings.repository, self._leader.state.cluster.id, {})
+        return await VolumeRepositories.find(self._restic, settings.repository, self._leader.state.cluster.id)
+
+    async def _follow(
+        self, run: Snapshot, work: asyncio.Task[Snapshot], activities: dict[str, str]
+    ) -> Snapshot:
+        """Record the progress of `work`, and return its result. Not even a bug in it stops the leader."""
+        try:
+            while not (await asyncio.wait([work], timeout=PROGRESS_INTERVAL))[0]:
+                if (progress := "; ".join(sorted(activities.values())[:5])) != run.progress:
+                    await self._record(run := replace(run, progress=progress))
+        finally:
+            work.cancel()
+            await asyncio.wait([work])
+        if (error := work.exception()) is None:
+            return work.result()
+        if not isinstance(error, ResticError | ClusterError):
+            logger.error("snapshot crashed: id=%s", run.id, exc_info=error)
+            return replace(run, state="failed", errors=("internal error in swarmpy: see the leader's log",))
+        return replace(run, state="failed", errors=(str(error),))
+
+    def _host(self) -> str:
+        assert self._leader.state.cluster is not None
+        return host_of(self._leader.state.cluster.id)
+
+    async def _verify(
+        self, run: Snapshot, settings: SnapshotSettings, report: Callable[[str], None]
+    ) -> Snapshot:
+        stored = await self._restic.snapshots(settings.repository, self._host())
+        if not (found := manifests(stored)):
+            raise ResticError("the repository has no snapshot of this cluster: run 'swarmpy snapshot create'")
+        part = verification.part_of(self._leader.state, run)
+        doing = "reading the repository" if part == (1, 1) else f"reading part {part[0]} of {part[1]}"
+        report(doing)
+        await self._restic.check(settings.repository, lambda text: report(f"{doing} ({text})"), part)
+        await read_manifest(self._restic, settings.repository, found[-1].id)
+        volumes = await self._volume_repositories(settings)
+        damage = await volumes.check(lambda name, text: report(f"{doing}: volume {name} ({text})"), part)
+        errors = (*damage, *retention.missing_parts([*stored, *volumes.snapshots()])[-5:])
+        return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
+
+    async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
+        repository = settings.repository
+        host = self._host()
+        now = self._clock.now()
+        try:
+            stored = await self._restic.snapshots(repository, host)
+            expired = []
+            if not any(item.id.startswith(run.restic_id) for item in stored):
+                raise ResticError("the repository's listing lacks the snapshot that was just stored")
+            if settings.keep:
+                expired = await self._restic.expired(repository, settings.keep, host=host, tag=MANIFEST)
+            repositories = await self._volume_repositories(settings)
+            everything = sorted([*stored, *repositories.snapshots()], key=lambda item: item.time)
+            await self._record(run)  # proves that no later leader had stored anything when this was listed
+            done = replace(run, retention="done")
+            volumes = self._leader.state.restoring_volumes()
+            restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
+            if doomed := retention.removable(now, everything, expired, restoring):
+                await self._clear_locks(repository)
+                own = {item.id for item in stored}
+                await forget_in_order(self._restic, repository, stored, [key for key in doomed if key in own])
+                errors = await repositories.forget(set(doomed))
+                if retention.is_prune_due(now, self._leader.state):
+                    await self._restic.prune(repository)
+                    errors += await repositories.prune()
+                    done = replace(run, retention="pruned")
+                if errors:
+                    raise ResticError("; ".join(errors))
+        except ResticError as error:
+            logger.warning("expired snapshots not removed: error=%r", str(error))
+            done = replace(run, retention="failed", retention_error=str(error))
+        await self._record(done)

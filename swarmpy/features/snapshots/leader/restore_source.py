@@ -1,0 +1,45 @@
+"""Gives the target of a restore access to one snapshot, for as long as it reads it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from swarmpy.features.snapshots.plan.isolation import gets_credentials
+from swarmpy.features.snapshots.port.gateway import Gateway, Grant
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.snapshots.streams.gateway import granted, with_cause
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import Node, Repository, SnapshotSettings, VolumeRestore
+from swarmpy.model.snapshots import within
+from swarmpy.streams.calls import OpenStream
+
+
+@asynccontextmanager
+async def readable(
+    open_stream: OpenStream, gateway: Gateway, settings: SnapshotSettings, node: Node, restore: VolumeRestore
+) -> AsyncIterator[tuple[Repository, str]]:
+    """Yield the repository and the restic ID that the node is to read. Raises ClusterError.
+
+    A snapshot of 0.3.0 shares its key with the cluster state, so a worker reads a copy.
+    """
+    storage = settings.repository
+    if gets_credentials(settings, node):
+        yield within(storage, restore.directory), restore.snapshot
+        return
+    async with AsyncExitStack() as stack:
+        grant = Grant(storage, restore.directory, restore=restore.snapshot)
+        if not restore.directory:
+            name = derive_id(restore.id, restore.snapshot)
+            try:
+                grant = await stack.enter_async_context(
+                    gateway.extract(storage, restore.snapshot, name, restore.total)
+                )
+            except ResticError as error:
+                raise FailedPrecondition(str(error)) from None
+        (access,) = await stack.enter_async_context(granted(open_stream, gateway, node, [grant]))
+        try:
+            yield access.repository, grant.restore
+        except FailedPrecondition as error:
+            raise FailedPrecondition(with_cause(error.message, access)) from None

@@ -1,0 +1,183 @@
+"""Carries out the restores in the cluster state; see features/snapshots/plan/restore_planner.py.
+
+The target reads the snapshot into staging space, and the volume is held only to rename that into place. An
+attempt that is interrupted therefore needs no undoing, and a new leader starts it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan import restore_planner
+from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.commands import AdvanceRestores, ReportRestore
+from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
+from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams import volumes as vs
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.restores import restore_of
+from swarmpy.ports import Stream
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import open_call
+from swarmpy.streams.volume_copy import expect
+from swarmpy.streams.volume_lease import Lease
+
+logger = logging.getLogger(__name__)
+
+MIN_INTERVAL = 0.25
+"""Minimum seconds between plans, which bounds their cost while a restore waits for a node."""
+_UNCERTAIN = "; the volume there is either unchanged or wholly restored"
+
+
+class _Attempt:
+    """One attempt to restore a volume on its target."""
+
+    def __init__(self, leader: LeaderContext, restic: Restic | None, volume: Volume) -> None:
+        self._leader = leader
+        self._restic = restic
+        self._volume = volume
+        self.status = restore_of(volume)
+
+    async def run(self) -> None:
+        """Carry the restore out, or record why it failed."""
+        state = self._leader.state
+        fields = self.status.name, node_name(state, self.status.target), self.status.snapshot[:8]
+        try:
+            await self._restore(state)
+        except ClusterError as error:
+            logger.warning(
+                "volume not restored: volume=%s node=%s snapshot=%s error=%s", *fields, error.message
+            )
+            self.status = replace(self.status, error_code=type(error).__name__)
+            with suppress(ClusterError):  # cancelled, or left to the next leader
+                await self._enter("failed", error=error.message + (_UNCERTAIN if self.status.written else ""))
+        else:
+            logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
+
+    async def _restore(self, state: ClusterState) -> None:
+        status = self.status
+        node = state.nodes.get(self.status.target)
+        if node is None or not is_reachable(node):
+            raise Unavailable(f"node {node_name(state, status.target)} is down: choose another node")
+        target = vs.ImportParams(
+            name=status.name,
+            overwrite=status.overwrite or status.written,
+            labels=status.labels,
+            options=self._volume.options,
+            size=status.total,
+        )
+        try:
+            async with AsyncExitStack() as streams, AsyncExitStack() as access:
+                repository, snapshot = await access.enter_async_context(await self._source(state, node))
+                params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
+                opening = open_call(self._leader.open_stream, node, vs.RESTORE, params)
+                await self._stage(stream := await streams.enter_async_context(opening))
+                await access.aclose()
+                await self._commit(stream, node)
+        except AlreadyExists:
+            advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
+            raise AlreadyExists(
+                f"node {node.hostname} has a volume {status.name} that is not empty: {advice}"
+            ) from None
+        except Unimplemented:
+            raise Unimplemented(f"node {node.hostname} cannot restore snapshots: upgrade it") from None
+
+    async def _source(
+        self, state: ClusterState, node: Node
+    ) -> AbstractAsyncContextManager[tuple[Repository, str]]:
+        from swarmpy.features.snapshots.leader.restore_source import readable
+        from swarmpy.features.snapshots.streams.gateway import isolate
+
+        if self._restic is None:
+            raise FailedPrecondition("the leader cannot run restic")
+        await isolate(state, self._restic.gateway, self._leader.submit)
+        cluster = self._leader.state.cluster
+        if cluster is None or cluster.snapshots is None:
+            raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
+        return readable(self._leader.open_stream, self._restic.gateway, cluster.snapshots, node, self.status)
+
+    async def _stage(self, stream: Stream) -> None:
+        await expect(stream, "ready")
+        await self._enter("copying")
+        while "staged" not in (message := await stream.recv()):
+            if not isinstance(size := message.get("bytes"), int) or not 0 <= size < 1 << 63:
+                raise Unavailable("the node sent an unexpected message: check its version")
+            if size != self.status.copied:
+                await self._enter("copying", copied=size)
+
+    async def _commit(self, stream: Stream, node: Node) -> None:
+        """Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end."""
+        lease = Lease(self._leader, self.status.id, (self.status.name,), [node], "a restore")
+        async with lease.held():
+            written = self.status.written
+            await self._enter("committing")
+            try:
+                await lease.confirm()
+                await stream.send({"commit": True})
+                await expect(stream, "end")
+            except (AlreadyExists, FailedPrecondition):  # refused, so what is there is somebody else's
+                self.status = replace(self.status, written=written)
+                raise
+            await self._leader.submit(
+                ReportRestore(volume=self._volume.id, restore=self.status, holder=lease.holder)
+            )
+
+    async def _enter(self, phase: RestorePhase, *, copied: int = 0, error: str = "") -> None:
+        written = self.status.written or phase == "committing"
+        status = replace(self.status, phase=phase, copied=copied, error=error, written=written)
+        await self._leader.submit(ReportRestore(volume=self._volume.id, restore=status))
+        self.status = status
+
+
+class VolumeRestorer:
+    """Runs during one term, and does nothing while there is no restore."""
+
+    def __init__(self, leader: LeaderContext, restic: Callable[[], Restic | None]) -> None:
+        self._leader = leader
+        self._restic = restic
+        self._watch = leader.watch(lambda old, new: bool(old.restoring_volumes() or new.restoring_volumes()))
+        self._jobs: dict[str, tuple[_Attempt, asyncio.Task[None]]] = {}
+        """By volume ID."""
+
+    async def run(self) -> None:
+        """Keep the restores planned, start those whose turn has come, and stop those that were cancelled."""
+        with self._watch:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    wake_at = await self._advance(self._watch.read())
+                    self._reconcile(group, self._leader.state)
+                    await self._watch.wait(wake_at and max(0, wake_at - self._leader.now()) / SECOND)
+                    await asyncio.sleep(MIN_INTERVAL)
+
+    async def _advance(self, state: ClusterState) -> int | None:
+        if not state.restoring_volumes():
+            return None
+        plan = restore_planner.plan(self._leader.now(), state)
+        if plan.changes:
+            try:
+                await self._leader.submit(AdvanceRestores())
+            except ClusterError as error:
+                logger.warning("restores not planned: error=%s", error.message)
+            return self._leader.now()
+        return plan.wake_at
+
+    def _reconcile(self, group: asyncio.TaskGroup, state: ClusterState) -> None:
+        self._jobs = {key: job for key, job in self._jobs.items() if not job[1].done()}
+        for key, (attempt, task) in self._jobs.items():
+            wanted = volume.restore if (volume := state.volumes.get(key)) else None
+            is_wanted = wanted and (wanted.id, wanted.target) == (attempt.status.id, attempt.status.target)
+            if not is_wanted and not task.cancelling() and (wanted or attempt.status.phase != "committing"):
+                task.cancel()
+        for volume in restore_planner.startable(state, set(self._jobs)):
+            attempt = _Attempt(self._leader, self._restic(), volume)
+            task = group.create_task(attempt.run(), name="volume-restore")
+            task.add_done_callback(lambda _: self._watch.wake())
+            self._jobs[volume.id] = attempt, task

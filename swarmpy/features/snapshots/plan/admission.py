@@ -1,0 +1,161 @@
+"""Admission of the snapshot settings, of requests for a snapshot, and of the leader's reports on one."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan import isolation
+from swarmpy.features.snapshots.plan.schedule import history, settings_of
+from swarmpy.model import commands as c
+from swarmpy.model import restic
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.labels import cron
+from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, SNAPSHOTS, VERIFY_WEEKS, FeatureGate
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.cluster_state import ClusterState
+
+HISTORY_LENGTH = 20
+"""How many snapshots and verifications the cluster state keeps, besides the latest of each sort."""
+MIN_FREEZE_TIMEOUT = SECOND // 10
+MAX_FREEZE_TIMEOUT = 300 * SECOND
+MAX_COMMAND_TIMEOUT = 24 * 3600 * SECOND
+MAX_PATTERNS = 200
+MAX_PATTERN_LENGTH = 255
+NOT_CONFIGURED = "snapshots are not configured: run 'swarmpy snapshot configure --repo LOCATION' first"
+SUSPENDED = (
+    "snapshots are suspended, because this cluster was restored and the original may still use the "
+    "repository: if it does not, run 'swarmpy snapshot configure --resume'"
+)
+
+
+def _admit_configure(_now: int, state: ClusterState, command: c.ConfigureSnapshots) -> Admitted:
+    return _configure(state, command.settings), c.Result()
+
+
+def _settings_features(command: c.ConfigureSnapshots) -> list[FeatureGate]:
+    if command.settings and command.settings.verify_weeks:
+        return [VERIFY_WEEKS]
+    if command.settings and command.settings.legacy_nodes is not None:
+        return [ISOLATED_SNAPSHOTS]
+    return [SNAPSHOTS]
+
+
+def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
+    return _start(state, command.snapshot)
+
+
+def _admit_record(_now: int, state: ClusterState, command: c.RecordSnapshot) -> Admitted:
+    return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
+
+
+def _admit_isolate(_now: int, state: ClusterState, _command: c.IsolateSnapshots) -> Admitted:
+    settings = settings_of(state)
+    return _configure(state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
+
+
+def check_settings(settings: SnapshotSettings) -> None:
+    """Raise InvalidArgument unless the settings are valid."""
+    repository = settings.repository
+    subject = ""
+    try:
+        restic.check_repository(
+            repository.location,
+            repository.password,
+            repository.env,
+            ssh_key=repository.ssh_key,
+            known_hosts=repository.known_hosts,
+        )
+        for subject, text, parse in (  # noqa: B007  the error names the subject
+            ("invalid schedule: ", settings.schedule, cron.parse_cron),
+            ("invalid time zone: ", settings.timezone, cron.parse_timezone),
+            (
+                "invalid retention policy: ",
+                ",".join(f"{k}={v}" for k, v in settings.keep.items()),
+                restic.parse_keep,
+            ),
+        ):
+            if text:
+                parse(text)
+    except ValueError as error:
+        raise InvalidArgument(f"{subject}{error}") from None
+    if settings.freeze_timeout and not MIN_FREEZE_TIMEOUT <= settings.freeze_timeout <= MAX_FREEZE_TIMEOUT:
+        raise InvalidArgument("invalid freeze timeout: use a duration from 100ms to 5m")
+    if settings.command_timeout and not SECOND <= settings.command_timeout <= MAX_COMMAND_TIMEOUT:
+        raise InvalidArgument("invalid command timeout: use a duration from 1s to 24h")
+    if not -1 <= settings.verify_weeks <= restic.MAX_VERIFY_WEEKS:
+        raise InvalidArgument(
+            f"invalid number of weeks for the verification: use 1 to {restic.MAX_VERIFY_WEEKS}"
+        )
+    valid = (0 < len(pattern) <= MAX_PATTERN_LENGTH and pattern.isprintable() for pattern in settings.exclude)
+    if len(settings.exclude) > MAX_PATTERNS or not all(valid):
+        raise InvalidArgument(
+            f"invalid exclusion: give up to {MAX_PATTERNS} volume names or patterns like cache-*"
+        )
+
+
+def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
+    """What is known of the snapshots in one repository says nothing about another.
+
+    Any `legacy_nodes` turn the gateway on for good. Which nodes they are is decided here.
+    """
+    cluster = require_cluster(state)
+    old = settings_of(state)
+    if settings is not None:
+        check_settings(settings)
+        if settings.legacy_nodes is not None or (old is not None and old.legacy_nodes is not None):
+            settings = replace(settings, legacy_nodes=isolation.legacy_nodes(state))
+    is_isolated = settings is not None and settings.legacy_nodes is not None
+    level = max(cluster.feature_level, (ISOLATED_SNAPSHOTS if is_isolated else SNAPSHOTS).level)
+    cluster = replace(cluster, snapshots=settings, feature_level=level)
+    changes: list[Change] = [Put(cluster, "snapshot settings")]
+    if settings is None or old is None or old.repository.location != settings.repository.location:
+        changes += [Delete("snapshot", item.id, "another repository") for item in state.snapshots]
+    return changes
+
+
+def _start(state: ClusterState, snapshot: Snapshot) -> Admitted:
+    """A request joins one that has not begun. A running one has older data than the caller expects."""
+    if (settings := settings_of(state)) is None:
+        raise FailedPrecondition(NOT_CONFIGURED)
+    if settings.suspended and not snapshot.verify:
+        raise FailedPrecondition(SUSPENDED)
+    for other in state.snapshots:
+        reads_a_part = other.verify and other.scheduled
+        is_alike = other.verify == snapshot.verify and not reads_a_part
+        if other.state == "queued" and is_alike and not snapshot.scheduled:
+            return [], c.Result(id=other.id)
+    return [Put(snapshot, "requested")], c.Result(id=snapshot.id)
+
+
+def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
+    if (stored := state.snapshots.get(snapshot.id)) is None:
+        raise NotFound(f"snapshot {snapshot.id} was cancelled")
+    snapshot = replace(snapshot, created_at=stored.created_at)
+    changes: list[Change] = [Put(snapshot, snapshot.state)]
+    if not snapshot.ended:
+        return changes
+    runs = [snapshot if item.id == snapshot.id else item for item in history(state)]
+    sorts = {
+        (one.verify, one.scheduled, one.state, bool(one.restic_id), one.retention): one.id for one in runs
+    }
+    kept = {*sorts.values(), *(one.id for one in runs[-HISTORY_LENGTH:])}
+    for other in runs:
+        if other.id == snapshot.id or not other.ended:
+            continue
+        if other.id not in kept:
+            changes.append(Delete("snapshot", other.id, "history"))
+        elif other.volumes and snapshot.restic_id:
+            changes.append(Put(replace(other, volumes=()), "superseded"))
+    return changes
+
+
+COMMANDS = (
+    Declaration(c.ConfigureSnapshots, _admit_configure, feature=_settings_features),
+    Declaration(c.StartSnapshot, _admit_start, feature=SNAPSHOTS, audit=ROUTINE),
+    Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
+    Declaration(c.IsolateSnapshots, _admit_isolate, feature=ISOLATED_SNAPSHOTS),
+)

@@ -1,0 +1,149 @@
+"""A snapshot's manifest and status, from what the nodes stored and from the previous manifest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from swarmpy import __version__
+from swarmpy.features.snapshots.plan.selection import Selection
+from swarmpy.features.snapshots.plan.status import Key
+from swarmpy.model.objects import Snapshot, VolumeSnapshot
+from swarmpy.model.snapshots import (
+    SHORT_ID_LENGTH,
+    VOLUME,
+    Manifest,
+    ResticSnapshot,
+    SavedCluster,
+    SavedVolume,
+)
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_ERRORS = 20
+"""How many errors a `Snapshot` object keeps. Those of volumes are also in its `volumes`."""
+NOT_SHARED = (
+    "what the node stored is not in the repository as the leader sees it: the location must be the same "
+    "storage on every node"
+)
+
+
+@dataclass(slots=True)
+class Results:
+    """What one snapshot has stored so far."""
+
+    selection: Selection
+    outcomes: dict[Key, Outcome] = field(default_factory=dict)
+    instants: dict[Key, int] = field(default_factory=dict)
+    """When each volume was as it is stored (wall-clock ns)."""
+    cluster: SavedCluster | None = None
+    errors: list[str] = field(default_factory=list)
+    """Those that concern no volume."""
+
+
+def by_short_id(stored: Iterable[ResticSnapshot]) -> dict[str, ResticSnapshot]:
+    """Index a listing by the prefix of the ID that every version of restic reports."""
+    return {item.id[:SHORT_ID_LENGTH]: item for item in stored}
+
+
+def conclude(
+    now: int, state: ClusterState, run: Snapshot, results: Results, previous: Manifest | None,
+    stored: Sequence[ResticSnapshot],
+) -> tuple[Manifest, Snapshot]:  # fmt: skip
+    """Return the manifest to write, and `run` as it is after that. `stored` was listed after the last upload.
+
+    The manifest repeats each entry of `previous` for which it has no newer one. Retention keeps all that the
+    newest manifest lists, and therefore the last snapshot of every volume.
+    """
+    assert state.cluster is not None
+    present = by_short_id(stored)
+    fresh, errors = _fresh_entries(state, run, results, present)
+    old = (
+        one for one in (previous.volumes if previous else ()) if one.restic_id[:SHORT_ID_LENGTH] in present
+    )
+    entries = {(one.name, one.node_id): one for one in old if not _has_moved(state, one, fresh)} | fresh
+    cluster = results.cluster or (previous.cluster if previous else None)
+    messages = [*results.errors, *_describe(state, errors)]
+    manifest = Manifest(
+        id=run.id,
+        cluster_id=state.cluster.id,
+        taken_at=max(now, previous.taken_at + SECOND if previous else 0),  # even if the clock was set back
+        started_at=run.started_at,
+        swarmpy_version=__version__,
+        cluster=cluster,
+        volumes=tuple(entry for _, entry in sorted(entries.items())),
+        errors=tuple(messages),
+    )
+    keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)
+    return manifest, replace(
+        run,
+        state="partial" if messages else "complete",
+        errors=tuple(messages[:MAX_ERRORS]),
+        stored=len(fresh),
+        size=sum(entry.size for entry in fresh.values()),
+        added=sum(results.outcomes[key].added for key in fresh),
+        volumes=tuple(_status(state, key, entries.get(key), results, errors.get(key, "")) for key in keys),
+        retention="pending",
+    )
+
+
+def _fresh_entries(
+    state: ClusterState, run: Snapshot, results: Results, present: Mapping[str, ResticSnapshot]
+) -> tuple[dict[Key, SavedVolume], dict[Key, str]]:
+    """Return the entries of the volumes that are really in the repository, and the errors of the others."""
+    entries, errors = {}, dict(results.selection.errors)
+    for key, volume in results.selection.volumes.items():
+        outcome = results.outcomes.get(key) or Outcome(name=volume.name, error="it was removed meanwhile")
+        found = present.get(outcome.restic_id[:SHORT_ID_LENGTH])
+        expected = {VOLUME, f"volume={volume.name}"}
+        expected.add(f"node={key[1]}" if found and found.directory else f"snapshot={run.id}")
+        if outcome.error or found is None or not expected.issubset(found.tags):
+            errors[key] = outcome.error or NOT_SHARED
+            continue
+        record = state.volume_on(*key)
+        entries[key] = SavedVolume(
+            name=volume.name, node_id=key[1], node_name=node_name(state, key[1]), restic_id=found.id,
+            snapshot_id=run.id, taken_at=results.instants[key], size=outcome.size, method=outcome.method,
+            labels=volume.labels, options=volume.options, mark=volume.mark,
+            users=record.users if record else (), directory=found.directory,
+        )  # fmt: skip
+    return entries, errors
+
+
+def _has_moved(state: ClusterState, entry: SavedVolume, fresh: Mapping[Key, SavedVolume]) -> bool:
+    """Return whether the entry's data was moved to another node, and has now been stored from there."""
+    record = state.volume_on(entry.name, entry.node_id)
+    return record is not None and (entry.name, record.moved_to) in fresh
+
+
+def _describe(state: ClusterState, errors: Mapping[Key, str]) -> list[str]:
+    """Return one message for each error of each node, with the volumes that it concerns."""
+    names: dict[tuple[str, str], list[str]] = {}
+    for (name, node_id), error in sorted(errors.items()):
+        names.setdefault((node_name(state, node_id), error), []).append(name)
+    return [
+        f"{'volumes' if len(found) > 1 else 'volume'} {', '.join(found)} on {node}: "
+        + error.removeprefix(f"node {node}: ")
+        for (node, error), found in sorted(names.items())
+    ]
+
+
+def _status(
+    state: ClusterState, key: Key, entry: SavedVolume | None, results: Results, error: str
+) -> VolumeSnapshot:
+    active = key in results.selection.volumes or key in results.selection.errors
+    outcome = results.outcomes.get(key)
+    status = VolumeSnapshot(
+        name=key[0], node_id=key[1], node_name=node_name(state, key[1]), error=error, retired=not active,
+        frozen_for=outcome.frozen_for if outcome else 0,
+    )  # fmt: skip
+    if entry is not None:
+        status = replace(
+            status, node_name=entry.node_name, taken_at=entry.taken_at, restic_id=entry.restic_id,
+            size=entry.size, method=entry.method, directory=entry.directory,
+        )  # fmt: skip
+    return replace(status, method=EXCLUDED) if key in results.selection.excluded else status

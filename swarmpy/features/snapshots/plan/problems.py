@@ -1,0 +1,87 @@
+"""Snapshots that failed, are overdue or suspended, and a repository that is damaged or keeps growing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from functools import partial
+
+from swarmpy.model.lifecycle import Role
+from swarmpy.model.objects import SnapshotSettings
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, is_available
+from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_DETAIL_LENGTH = 500
+
+
+def snapshot_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield at most one problem each for the snapshots, their verification, retention and credentials."""
+    state = facts.state
+    if state.cluster is None or (settings := state.cluster.snapshots) is None:
+        return
+    from swarmpy.features.snapshots.plan import status
+
+    problem = partial(Problem, kind="snapshot", name="Snapshots", link="volumes", delay=0)
+    last, complete, overdue = (
+        status.latest(state),
+        status.last_complete(state),
+        status.is_overdue(facts.wall, state),
+    )
+    errors = last.errors if last is not None and not settings.suspended else ()
+    if errors or overdue or settings.suspended:
+        failure = (
+            last is not None and errors and ("Snapshot partial" if last.restic_id else "Snapshot failed")
+        )
+        good = (
+            f"the last complete one is from {_time(complete.started_at)}" if complete else "none is complete"
+        )
+        command = "configure --resume" if settings.suspended else "create"
+        yield problem(
+            subject="schedule",
+            severity="critical" if overdue else "warning",
+            label="Snapshots suspended" if settings.suspended else failure or "Snapshot overdue",
+            detail="; ".join((good, *errors))[:MAX_DETAIL_LENGTH],
+            fix=f"see 'swarmpy volume ls' for the volumes, and run 'swarmpy snapshot {command}'",
+        )
+    if (check := status.latest(state, verify=True)) is not None and check.errors:
+        yield problem(
+            subject="verification",
+            severity="critical",
+            label="Verification failed",
+            detail="; ".join(check.errors)[:MAX_DETAIL_LENGTH],
+            fix="repair the repository or configure a new one, and run 'swarmpy snapshot verify'",
+        )
+    if (cleanup := status.latest_retention(state)) is not None and cleanup.retention_error:
+        yield problem(
+            subject="retention",
+            severity="warning",
+            label="Expired snapshots not removed",
+            detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
+            fix="check that the credentials may delete from the repository; the next snapshot tries again",
+        )
+    yield from _exposed_credentials(state, settings)
+
+
+def _exposed_credentials(state: ClusterState, settings: SnapshotSettings) -> Iterator[Problem]:
+    from swarmpy.features.snapshots.plan.isolation import gets_credentials
+
+    workers = (node for node in state.nodes if node.role is not Role.MANAGER)
+    names = sorted(node.hostname for node in workers if gets_credentials(settings, node))
+    if names and is_available(state, ISOLATED_SNAPSHOTS):
+        first = "install rclone on the managers" if settings.legacy_nodes is None else "upgrade these workers"
+        yield Problem(
+            kind="snapshot",
+            name="Snapshots",
+            link="volumes",
+            subject="credentials",
+            severity="warning",
+            label="Workers get the repository's credentials",
+            detail=f"{', '.join(names)} can read and delete all snapshots"[-MAX_DETAIL_LENGTH:],
+            fix=f"{first}, run 'swarmpy snapshot configure --test', and then replace the credentials",
+        )
+
+
+def _time(instant: int) -> str:
+    return f"{datetime.fromtimestamp(instant // SECOND, UTC):%Y-%m-%d %H:%M} UTC"

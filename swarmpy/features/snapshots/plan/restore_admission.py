@@ -1,0 +1,209 @@
+"""Admission of the commands that request, cancel, report on and complete restores of volumes."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan import restore_planner
+from swarmpy.model.commands import (
+    AdvanceRestores,
+    CancelRestore,
+    ReportRestore,
+    RestoreVolumes,
+    Result,
+)
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarmpy.model.objects import Volume
+from swarmpy.plan import levels
+from swarmpy.plan.admission.cluster import require_node
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.admission.volume.commands import require_hold
+from swarmpy.plan.admission.volume.moves import MAX_TEXT
+from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
+from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
+from swarmpy.plan.volumes.restores import is_restoring, restore_of
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _admit_request(now: int, state: ClusterState, command: RestoreVolumes) -> Admitted:
+    return _request(now, state, command), Result()
+
+
+def _admit_cancel(_now: int, state: ClusterState, command: CancelRestore) -> Admitted:
+    return _cancel(state, command), Result()
+
+
+def _admit_advance(now: int, state: ClusterState, _command: AdvanceRestores) -> Admitted:
+    return list(restore_planner.plan(now, state).changes), Result()
+
+
+def _admit_report(now: int, state: ClusterState, command: ReportRestore) -> Admitted:
+    if not command.holder:
+        return [_report(now, state, command)], Result()
+    require_hold(now, state, command.restore.name, command.restore.target, command.holder)
+    return complete(state, command), Result()
+
+
+def _features(command: RestoreVolumes) -> list[levels.FeatureGate]:
+    is_isolated = any(restore.directory for restore in command.restores.values())
+    return [levels.ISOLATED_SNAPSHOTS if is_isolated else levels.VOLUME_RESTORES]
+
+
+def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
+    """A request replaces the restore that a cluster's restore began, since the user has made a choice."""
+    group = []
+    for name, restore in command.restores.items():
+        blank = replace(new_volume(state, name, command.node_id), provisional=True)
+        volume = state.volume_on(name, command.node_id) or blank
+        _check_idle(volume)
+        group.append(replace(volume, restore=replace(restore, requested=True, phase="queued")))
+    target = command.target
+    targets = restore_planner.Targets(state)
+    if is_reachable(state.nodes.get(command.node_id)):
+        if target not in ("", command.node_id):
+            raise FailedPrecondition(
+                f"volume {group[0].name} is on node {group[0].node_name}, which is up: restore it there and "
+                "use 'swarmpy volume move', or restore a second copy with --as NAME"
+            )
+        target = command.node_id
+    elif target:
+        node = require_node(state, target)
+        overwrite = restore_of(group[0]).overwrite
+        obstacle = targets.obstacle(group, node, overwrite=overwrite) if is_reachable(node) else "it is down"
+        if obstacle:
+            raise FailedPrecondition(
+                f"volume {group[0].name} cannot be restored on node {node.hostname}: {obstacle}; choose "
+                "another node, or see --overwrite and --as"
+            )
+    target = target or _choose(state, targets, group)
+    return [Put(restore_planner.with_target(now, state, item, target), "snapshot restore") for item in group]
+
+
+def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[Volume]) -> str:
+    """In a small cluster, the only node that is left may have an old copy."""
+    try:
+        return targets.choose(group)
+    except FailedPrecondition as error:
+        usable = (node for node in state.nodes if is_reachable(node) and is_active(node))
+        for node in (node for node in usable if not targets.obstacle(group, node, overwrite=True)):
+            raise FailedPrecondition(
+                f"{error.message}, or export the copy on node {node.hostname} if you need it, and replace it "
+                f"with --node {node.hostname} --overwrite"
+            ) from None
+        raise
+
+
+def _check_idle(volume: Volume) -> None:
+    where = f"volume {volume.name} of node {volume.node_name}"
+    if not is_local(volume) or "device" in volume.options:
+        raise FailedPrecondition(f"{where} is not in the Engine's directory: restore it with --as NAME")
+    if is_moving(volume):
+        raise FailedPrecondition(f"{where} is being moved: try again when that has finished")
+    if is_restoring(volume) and (restore_of(volume).requested or restore_of(volume).phase == "committing"):
+        raise FailedPrecondition(
+            f"{where} is being restored: wait for that, or run "
+            f"'swarmpy snapshot restore --cancel {volume.name}'"
+        )
+
+
+def _cancel(state: ClusterState, command: CancelRestore) -> list[Change]:
+    named = filter(is_restoring, state.volumes_named(command.name))
+    chosen = [item for item in named if command.node in ("", item.node_id, item.node_name)]
+    if not chosen:
+        raise NotFound(f"volume {command.name} is not being restored")
+    ids = {restore_of(item).id for item in chosen}  # those of one request
+    chosen = [item for item in state.restoring_volumes() if restore_of(item).id in ids]
+    if any(restore_of(item).phase == "committing" for item in chosen):
+        raise FailedPrecondition(f"the restore of volume {command.name} is too far advanced to be cancelled")
+    return [restore_planner.end(item, "its restore was cancelled") for item in chosen]
+
+
+def _reported(state: ClusterState, command: ReportRestore) -> Volume:
+    volume = state.volumes.get(command.volume)
+    report = command.restore
+    stored = volume.restore if volume is not None else None
+    if volume is None or stored is None or (stored.id, stored.target) != (report.id, report.target):
+        raise FailedPrecondition("the restore was cancelled")
+    return volume
+
+
+def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
+    volume = _reported(state, command)
+    report = command.restore
+    in_place = report.target == volume.node_id
+    is_first = not restore_of(volume).written
+    if (
+        in_place
+        and not report.requested
+        and (report.phase, report.error_code) == ("failed", AlreadyExists.__name__)
+    ):
+        return restore_planner.end(volume, "its node still has the data")
+    if (
+        report.phase == "committing"
+        and is_first
+        and not in_place
+        and is_reachable(state.nodes.get(volume.node_id))
+    ):
+        raise FailedPrecondition(
+            f"node {volume.node_name} has returned with volume {volume.name}, so nothing was restored"
+        )
+    since = restore_of(volume).since if restore_of(volume).phase == report.phase else now
+    reported = replace(report, since=since, error=report.error[:MAX_TEXT])
+    return Put(replace(volume, restore=reported), f"its restore is {report.phase}")
+
+
+def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
+    """Hand the volume's users to the restored copy, and end its hold. What they had is left behind, so that
+    a node that returns with it neither gets their tasks nor loses the data. Raises ClusterError.
+    """
+    old = _reported(state, command)
+    restore = command.restore
+    new = state.volume_on(restore.name, restore.target) or new_volume(state, restore.name, restore.target)
+    users = tuple(sorted({*old.users, *new.users}))
+    new = replace(
+        new,
+        users=users,
+        left_by=(),
+        moved_to="",
+        unclaimed=not users,
+        hold=None,
+        provisional=False,
+        resumed=False,
+        found=False,
+        unwritten=old.unwritten,
+        single_writers=old.single_writers,
+        restored_from=0,
+        options=old.options,
+        restore=None,
+        restored_by=restore.id,
+        missing=False,
+    )
+    cause = f"volume {new.name} was restored on node {new.node_name}"
+    changes: list[Change] = [Put(as_successor(state, new, old), cause)]
+    if old.id != new.id:
+        left = replace(
+            old,
+            users=(),
+            left_by=tuple(sorted({*old.left_by, *old.users})),
+            unclaimed=False,
+            found=False,
+            restored_from=0,
+            restore=None,
+            dismissed=levels.is_in_use(state, levels.VOLUME_CHOICES),
+        )
+        left = as_old_copy(state, left) if old.users else left
+        changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
+    waiting = (task for task in state.unassigned_tasks() if user_of(task) in users or not users)
+    # They have waited for this data, so they go to it whatever their affinity.
+    following = (replace(task, after_hold=True) for task in waiting if mounts_volume(state, task, new))
+    return [*changes, *(Put(task, cause) for task in following)]
+
+
+COMMANDS = (
+    Declaration(RestoreVolumes, _admit_request, feature=_features, audit=ROUTINE),
+    Declaration(CancelRestore, _admit_cancel, feature=levels.VOLUME_RESTORES, audit=ROUTINE),
+    Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
+    Declaration(ReportRestore, _admit_report, audit=ROUTINE),
+)

@@ -1,0 +1,129 @@
+"""How well each volume is protected, for `volume ls`, the dashboard, metrics and problems."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan.exclusion import excluded_names
+from swarmpy.features.snapshots.plan.schedule import history, overdue_at, settings_of
+from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot
+from swarmpy.model.streams.snapshots import EXCLUDED
+from swarmpy.plan.volumes.lineage import predecessors
+from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.state.cluster_state import ClusterState
+
+Key = tuple[str, str]
+"""A volume's name and its node's ID."""
+Health = Literal["ok", "pending", "failed", "overdue", "excluded", "retired"]
+"""`pending`: it has no snapshot yet, and none was due. `retired`: only its old snapshot is left."""
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """A volume's last good snapshot, and whether that is as recent as it should be."""
+
+    entry: VolumeSnapshot
+    health: Health
+    error: str = ""
+
+
+def latest(state: ClusterState, *, verify: bool = False) -> Snapshot | None:
+    """Return the snapshot, or the verification, that ended last."""
+    return next((one for one in reversed(history(state)) if one.ended and one.verify == verify), None)
+
+
+def latest_stored(state: ClusterState) -> Snapshot | None:
+    """Return the latest snapshot that has a manifest."""
+    return next((one for one in reversed(history(state)) if one.restic_id), None)
+
+
+def last_complete(state: ClusterState) -> Snapshot | None:
+    """Return the latest snapshot that stored everything."""
+    return next((one for one in reversed(history(state)) if one.restic_id and one.state == "complete"), None)
+
+
+def latest_retention(state: ClusterState) -> Snapshot | None:
+    """Return the latest snapshot whose retention has ended."""
+    return next((one for one in reversed(history(state)) if one.retention not in ("", "pending")), None)
+
+
+def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
+    """Return what the latest stored snapshot says of each volume."""
+    snapshot = latest_stored(state)
+    return {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
+
+
+def last_good(
+    state: ClusterState, entries: Mapping[Key, VolumeSnapshot], volume: Volume
+) -> VolumeSnapshot | None:
+    """Return the entry with the latest snapshot of a volume's data, which may have been on another node."""
+
+    def is_of_this_data(entry: VolumeSnapshot) -> bool:
+        there = state.volume_on(entry.name, entry.node_id)
+        if there is None or there.moved_to or there.id == volume.id:
+            return True
+        return not there.users and entry.taken_at <= (there.used_until or there.updated_at)
+
+    found = (
+        entries.get((volume.name, key)) for key in sorted({volume.node_id, *predecessors(state, volume)})
+    )
+    stored = (entry for entry in found if entry is not None and entry.taken_at and is_of_this_data(entry))
+    return max(stored, key=lambda entry: entry.taken_at, default=None)
+
+
+def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
+    """Return the protection at the wall-clock time `now` of the volumes that snapshots or the cluster know.
+
+    It is empty unless snapshots are configured.
+    """
+    if (settings := settings_of(state)) is None:
+        return {}
+    entries, last, stored = volume_entries(state), latest(state), latest_stored(state)
+    since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
+    recorded, unseen = dict(entries), set[Key]()
+    for record in state.volumes:
+        key = record.name, record.node_id
+        is_new = key not in entries or (
+            entries[key].retired and stored and record.created_at > stored.started_at
+        )
+        if is_new and record.users and is_local(record) and record.node_id in state.nodes:
+            entries[key] = VolumeSnapshot(name=key[0], node_id=key[1], node_name=node_name(state, key[1]))
+            since[key] = max(record.created_at, stored.started_at if stored else 0)
+            unseen.add(key)
+        earlier = last_good(state, recorded, record) if record.users and key in entries else None
+        if earlier is not None and earlier.node_id != record.node_id:
+            since[key] = earlier.taken_at
+            entries[key] = replace(
+                entries[key],
+                taken_at=earlier.taken_at,
+                restic_id=earlier.restic_id,
+                size=earlier.size,
+                directory=earlier.directory,
+            )
+    excluded = excluded_names(state, {name for name, _ in unseen}, settings.exclude)
+    entries |= {
+        key: replace(entries[key], retired=True, method=EXCLUDED) for key in unseen if key[0] in excluded
+    }
+    failure = "; ".join(last.errors) if last is not None and not last.restic_id else ""
+    deadlines = {time: overdue_at(settings, time) for time in set(since.values())}
+
+    def judge(key: Key, entry: VolumeSnapshot) -> Protection:
+        if entry.retired:
+            return Protection(entry, "excluded" if entry.method == EXCLUDED else "retired")
+        if error := failure or entry.error:
+            return Protection(entry, "failed", error)
+        if 0 < deadlines[since[key]] < now:
+            return Protection(entry, "overdue")
+        return Protection(entry, "ok" if entry.taken_at else "pending")
+
+    return {key: judge(key, entry) for key, entry in sorted(entries.items())}
+
+
+def is_overdue(now: int, state: ClusterState) -> bool:
+    """Return whether a scheduled snapshot should have been complete by now."""
+    settings, complete = settings_of(state), last_complete(state)
+    return settings is not None and 0 < overdue_at(settings, complete.started_at if complete else 0) < now

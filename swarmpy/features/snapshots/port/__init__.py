@@ -1,0 +1,1 @@
+"""Interfaces to restic, its gateway and volumes in use."""

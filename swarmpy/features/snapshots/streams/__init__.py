@@ -1,0 +1,1 @@
+"""Requests to repositories and nodes that the API and the leader share."""

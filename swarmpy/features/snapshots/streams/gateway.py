@@ -1,0 +1,62 @@
+"""Opens the gateway for a node, and has the cluster start using it. See docs/design/snapshots.md."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from swarmpy.features.snapshots.plan import isolation
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.snapshots.port.gateway import Access, Gateway, Grant
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.model.calls import Empty
+from swarmpy.model.commands import AnyCommand, IsolateSnapshots, Result
+from swarmpy.model.errors import FailedPrecondition, Unimplemented
+from swarmpy.model.objects import Node
+from swarmpy.model.streams.snapshots import RELAY
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import OpenStream, open_call
+
+logger = logging.getLogger(__name__)
+
+
+@asynccontextmanager
+async def granted(
+    open_stream: OpenStream, gateway: Gateway, node: Node, grants: Sequence[Grant]
+) -> AsyncIterator[list[Access]]:
+    """Put the grants into effect for the duration of the block. Raises ClusterError."""
+    async with open_call(open_stream, node, RELAY, Empty()) as stream, AsyncExitStack() as stack:
+        try:
+            access = await stack.enter_async_context(gateway.serve(stream, grants))
+        except Unimplemented:
+            raise FailedPrecondition(
+                f"node {node.hostname} runs a swarmpy older than 0.4.0, which would need the repository's "
+                "credentials: upgrade the node"
+            ) from None
+        yield access
+
+
+def with_cause(error: str, access: Access | None) -> str:
+    """Return a node's error, after the manager's if the storage failed."""
+    return (
+        f"the manager cannot use the storage: {access.error} ({error})" if access and access.error else error
+    )
+
+
+async def isolate(
+    state: ClusterState, gateway: Gateway, submit: Callable[[AnyCommand], Awaitable[Result]]
+) -> None:
+    """Stop sending credentials to the workers that can do without. Raises ClusterError.
+
+    An upgraded cluster goes on as before until its gateway works, since it would otherwise have no snapshots.
+    """
+    if (settings := settings_of(state)) is None or not isolation.is_due(state):
+        return
+    try:
+        if settings.legacy_nodes is None:
+            await gateway.check(settings.repository)
+    except ResticError as error:
+        logger.warning("workers still get the repository's credentials: error=%r", str(error))
+    else:
+        await submit(IsolateSnapshots())

@@ -1,0 +1,78 @@
+"""The managers' short requests to nodes about snapshots: testing a repository, and removing local copies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan.manifest import NOT_SHARED, by_short_id
+from swarmpy.features.snapshots.port.gateway import Gateway
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.gateway import granted, with_cause
+from swarmpy.features.snapshots.streams.repository import tolerant_listing
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Node, Repository
+from swarmpy.model.snapshots import SHORT_ID_LENGTH
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.streams.calls import OpenStream, call_node
+from swarmpy.streams.fan_out import ask_each
+
+FORGET_TIMEOUT = 10.0
+
+
+async def probe_repository(
+    open_stream: OpenStream, restic: Restic, nodes: Iterable[Node], params: ss.ProbeParams
+) -> dict[str, str]:
+    """Have each node write to the repository, and return the problems by node ID. Raises ResticError.
+
+    This manager must see what they wrote. A path could be a separate copy of the repository on each node.
+    """
+    written: dict[str, str] = {}
+
+    async def ask(node: Node) -> str:
+        written[node.id] = await _probe(open_stream, node, params)
+        return ""
+
+    problems = await ask_each(nodes, ask)
+    present = by_short_id(await tolerant_listing(restic, params.repository, params.host))
+    ours = [item.id for item in present.values() if params.snapshot_id in item.values("snapshot")]
+    await _forget(restic, params.repository, ours)
+    return problems | {node_id: NOT_SHARED for node_id, key in written.items() if key not in present}
+
+
+async def probe_gateway(
+    open_stream: OpenStream, gateway: Gateway, nodes: Sequence[Node], params: ss.ProbeParams
+) -> dict[str, str]:
+    """Have each node write to a scratch repository through this manager. Returns as `probe_repository`."""
+    await gateway.check(params.repository)
+    if not nodes:
+        return {}
+
+    async def ask(node: Node) -> str:
+        async with granted(open_stream, gateway, node, [grant]) as (access,):
+            try:
+                await _probe(open_stream, node, replace(params, repository=access.repository))
+            except FailedPrecondition as error:
+                return with_cause(error.message, access)
+        return ""
+
+    async with gateway.scratch(params.repository, params.snapshot_id) as grant:
+        return await ask_each(nodes, ask)
+
+
+async def _probe(open_stream: OpenStream, node: Node, params: ss.ProbeParams) -> str:
+    return (await call_node(open_stream, node, ss.PROBE, params)).end[:SHORT_ID_LENGTH]
+
+
+async def _forget(restic: Restic, repository: Repository, probes: Sequence[str]) -> None:
+    with suppress(ResticError, TimeoutError):  # retention removes them later
+        await asyncio.wait_for(restic.forget(repository, probes), FORGET_TIMEOUT)
+
+
+async def remove_copies(open_stream: OpenStream, node: Node, keep: Iterable[str] = ()) -> str:
+    """Remove the node's local copies of all volumes but `keep`. It suits `ask_each`."""
+    await call_node(open_stream, node, ss.CLEAN, ss.CleanParams(keep=tuple(keep)))
+    return ""

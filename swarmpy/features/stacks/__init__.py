@@ -1,0 +1,1 @@
+"""Stacks from Compose files, and their releases and rollbacks."""

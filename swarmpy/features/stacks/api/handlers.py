@@ -1,0 +1,256 @@
+"""`/swarmpy/v1/stacks`: validate and deploy all objects of a stack in one request."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Annotated, Any, Literal
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.context import ApiContext, restricted_user, shielded
+from swarmpy.api.errors import HttpError, http_status, plain_errors
+from swarmpy.api.resources.networks import check_name_free
+from swarmpy.api.resources.secrets_configs import split_data
+from swarmpy.api.router import Route, Target
+from swarmpy.api.volumes.external import external_volume_warnings
+from swarmpy.features.stacks.api import nodes
+from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
+from swarmpy.features.stacks.plan import deploy as stacks
+from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
+from swarmpy.features.stacks.plan.releases import history
+from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
+from swarmpy.model.objects import Release
+from swarmpy.model.specs import (
+    NetworkSpec,
+    ServiceSpec,
+    compact_json,
+    network_view,
+    normalize_keys,
+    service_view,
+)
+from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
+from swarmpy.plan import levels
+from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.volumes.image_volumes import deployment_warnings
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_BODY_BYTES = 32 * 1024 * 1024
+MAX_VARIABLES = 1000
+"""The number of variables that a release records. With more, or a longer name, it records none."""
+MAX_VARIABLE_LENGTH = 200
+MAX_OPTIONAL_KEYS = 1000
+"""The same number for the services and their optional keys."""
+
+
+class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
+    networks: tuple[dict[str, Any], ...] = ()
+    secrets: tuple[dict[str, Any], ...] = ()
+    configs: tuple[dict[str, Any], ...] = ()
+    services: tuple[dict[str, Any], ...] = ()
+    registry_auth: dict[str, str] = msgspec.field(default_factory=dict)
+    """X-Registry-Auth values by service name."""
+    prune: bool = False
+    prune_files: bool = False
+    recreate: bool = False
+    declared: frozenset[str] = frozenset()
+    binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
+    optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
+    """By service name. A client that knows of them lists every service."""
+    atomic: bool = False
+    message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
+    commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
+    dirty: bool = False
+    variables: frozenset[str] | None = None
+    warnings: frozenset[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{12}\Z")]] = frozenset()
+    """The keys of the client's own warnings."""
+
+
+class StacksApi:
+    """Handlers for /swarmpy/v1/stacks."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Declare the routes."""
+        return [
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/deploy",
+                self.deploy,
+                DEPLOY,
+                Target.STACK,
+                audit="stack deploy started",
+            ),
+        ]
+
+    async def deploy(self, request: web.Request) -> web.Response:
+        """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
+        dry_run = body.strict_flag(request, "plan")
+        params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
+        stack = _stack(request.match_info["name"], params)
+        number = None
+        control = self._context.unfiltered_control()
+        user = restricted_user()
+        if user is not None:
+            from swarmpy.features.stacks.plan import access
+
+            try:
+                stack = access.prepare(await control.read_state(), user, stack)
+            except stacks.StackError as error:
+                return error_response(error, [])
+        survey = await nodes.survey(
+            control, await control.read_state(), stack, self._context.local.view().node_id
+        )
+        state = await control.read_state()
+        if params.atomic or params.message:
+            with plain_errors():
+                levels.require(state, [levels.RELEASES])
+        if last := history.last_deployment(state, stack.name):
+            stack = replace(stack, known_keys=frozenset(last.optional_keys))
+        applied: list[stacks.Step] = []
+        try:
+            steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
+            if user is not None:
+                access.check_directories(state, stack.name, steps)
+            steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
+            for step in steps:
+                if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
+                    await check_name_free(self._context, step.name)
+            if dry_run:
+                skip_default_line()
+            else:
+                changes = sum(step.command is not None or step.kind == "directory" for step in steps)
+                await audit(request, stack=stack.name, changes=changes)
+                number = await shielded(self._apply(state, stack.name, params, steps, applied))
+        except stacks.StackError as error:
+            return error_response(error, applied)
+        return steps_response(steps, release=number, optional=True)
+
+    async def _apply(
+        self,
+        state: ClusterState,
+        name: str,
+        params: _DeployBody,
+        steps: list[stacks.Step],
+        applied: list[stacks.Step],
+    ) -> int | None:
+        """Apply the steps, and return the number of their release if they make one.
+
+        An upgraded cluster keeps no history until something else uses its feature level, or the request asks
+        for a release. A deployment that changes nothing is one only if the last did not succeed, or if it
+        does without one of its variables.
+        """
+        recorded = params.atomic or params.message or levels.is_in_use(state, levels.RELEASES)
+        last = history.latest(state, name)
+        unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
+        has_fewer = params.variables is not None and not params.variables.issuperset(
+            history.variables_in_use(state, name) or ()
+        )
+        if not recorded or not (unproven or has_fewer or any(step.command for step in steps)):
+            await apply(self._context, steps, applied)
+            return None
+        release = Release(
+            id=self._context.new_id(),
+            stack=name,
+            source="deploy",
+            message=params.message,
+            commit=params.commit,
+            dirty=params.dirty,
+            atomic=params.atomic,
+        )
+        if levels.is_in_use(state, levels.RELEASE_RECORDS):
+            warnings = _warning_keys(state, params, steps)
+            release = msgspec.structs.replace(
+                release, variables=_variables(params), warnings=warnings, optional_keys=_optional_keys(params)
+            )
+        return await apply_as_release(self._context, release, steps, applied)
+
+    async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
+        if not isinstance(step.command, CreateService | UpdateService):
+            return step
+        missing = await external_volume_warnings(self._context.control(), step.command.spec)
+        return replace(step, warnings=(*step.warnings, *missing))
+
+
+def _variables(params: _DeployBody) -> tuple[str, ...] | None:
+    names = params.variables
+    if names is None or len(names) > MAX_VARIABLES or any(len(name) > MAX_VARIABLE_LENGTH for name in names):
+        return None
+    return tuple(sorted(names))
+
+
+def _optional_keys(params: _DeployBody) -> tuple[str, ...]:
+    found = optional_key_ids(params.optional)
+    return () if len(found) > MAX_OPTIONAL_KEYS else found
+
+
+def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:
+    """Return the keys of the client's own warnings, the steps', and those that follow its wait."""
+    texts = [about(step.kind, step.name, text) for step in steps for text in step.warnings + step.remaining]
+    for service in filter(None, (state.services.get(step.id) for step in steps if step.action != "leave")):
+        texts += deployment_warnings(state, service)
+    return tuple(sorted(params.warnings.union(map(warning_key, texts))))[:MAX_KEYS]
+
+
+def _stack(name: str, params: _DeployBody) -> stacks.Stack:
+    networks = tuple(compact_json(normalize_keys(NetworkSpec, item)) for item in params.networks)
+    services = tuple(compact_json(normalize_keys(ServiceSpec, service)) for service in params.services)
+    with plain_errors():
+        names = [service_view(service).name for service in services]
+        for network in networks:
+            network_view(network)
+    if not all(names) or len(set(names)) < len(names):
+        raise HttpError(400, "each service in a stack must have a unique name")
+    files: list[tuple[Literal["secret", "config"], str, bytes]] = []
+    files += (("secret", *split_data(secret)) for secret in params.secrets)
+    files += (("config", *split_data(config)) for config in params.configs)
+    auth = [body.validate_auth(params.registry_auth.get(name, "")) for name in names]
+    return stacks.Stack(
+        name,
+        networks,
+        tuple(files),
+        tuple(zip(services, auth, strict=True)),
+        prune=params.prune,
+        prune_files=params.prune_files,
+        recreate=params.recreate,
+        declared=params.declared,
+        binds=params.binds,
+        optional=params.optional,
+        user=restricted_user(),
+    )
+
+
+def steps_response(steps: list[stacks.Step], **fields: Any) -> web.Response:
+    """Return the reply to a deployment or rollback."""
+    listed = [render_step(step) for step in steps if step.action != "leave"]
+    leftovers = [render_step(step) for step in steps if step.action == "leave"]
+    return render.json_response({"steps": listed, "leftovers": leftovers, **fields})
+
+
+def error_response(error: stacks.StackError, applied: list[stacks.Step]) -> web.Response:
+    """Return an error that identifies the failing object, with the steps that were applied."""
+    result = {"message": str(error), "kind": error.kind, "name": error.name}
+    return render.json_response(
+        {**result, "steps": list(map(render_step, applied))}, http_status(error.error)
+    )
+
+
+def render_step(step: stacks.Step) -> render.Json:
+    """Return a step as the API reports it."""
+    return {
+        "kind": step.kind,
+        "name": step.name,
+        "id": step.id,
+        "action": step.action,
+        "changes": step.differences,
+        "restarts": step.restarts,
+        "warnings": list(dict.fromkeys(step.warnings + step.remaining)),
+        "notes": step.notes,
+        "differs": bool(step.remaining),
+    }

@@ -1,0 +1,231 @@
+"""`/swarmpy/v1/stacks/{name}/releases`, `/diff` and `/rollback`: a stack's history, and going back."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+import msgspec
+from aiohttp import web
+
+from swarmpy.api import render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.context import ApiContext, restricted_user, shielded
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.router import Route, Target
+from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply_as_release
+from swarmpy.features.stacks.api.handlers import error_response, steps_response
+from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
+from swarmpy.features.stacks.plan.deploy.diff import differences
+from swarmpy.features.stacks.plan.releases import history, outcome, rollback, specs
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
+from swarmpy.plan import levels
+from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.dependencies.conditions import awaits_promotion
+from swarmpy.state.cluster_state import ClusterState
+
+NOT_RECORDED = (
+    "this cluster was upgraded and records no releases yet: once every manager has 0.3.0, run 'swarmpy swarm "
+    "update --release-history-limit 10', after which managers cannot be downgraded"
+)
+
+
+class _RollbackBody(msgspec.Struct, frozen=True, rename="pascal"):
+    to: int | None = None
+    current: int | None = None
+    """The number that the latest release must still have."""
+    run_jobs: bool = False
+    message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
+
+
+class ReleasesApi:
+    """Handlers for a stack's releases."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Declare the routes."""
+        return [
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff, READ, Target.STACK),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/rollback",
+                self.roll_back,
+                DEPLOY,
+                Target.STACK,
+                audit="stack rollback started",
+            ),
+        ]
+
+    async def list_releases(self, request: web.Request) -> web.Response:
+        """List the releases, oldest first. A running one comes with the progress of its services."""
+        state = await self._context.control().read_state()
+        stack = request.match_info["name"]
+        releases = history.releases_of(state, stack)
+        now = max(state.at, self._context.clock.now())
+        listed = [_summary(state, item) for item in releases]
+        if releases and releases[-1].state == "running":
+            verdicts = outcome.judge_services(now, state, releases[-1])
+            listed[-1]["progress"] = {name: verdict.text for name, verdict in verdicts.items()}
+            running = [
+                state.service_named(name) for name, one in verdicts.items() if one.state != "succeeded"
+            ]
+            listed[-1]["awaits_promotion"] = bool(running) and all(
+                service and awaits_promotion(now, state, service) for service in running
+            )
+        target = history.last_successful(state, stack, releases[-1].number) if releases else None
+        notice = "" if levels.is_in_use(state, levels.RELEASES) else NOT_RECORDED
+        reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}
+        deployment = history.last_deployment(state, stack)
+        recorded = {
+            "variables": history.variables_in_use(state, stack),
+            "warnings": deployment.warnings if deployment else (),
+        }
+        return render.json_response(reply | recorded)
+
+    async def inspect(self, request: web.Request) -> web.Response:
+        """Return one release with its specs, images and the revisions of its secrets and configs."""
+        state = await self._context.control().read_state()
+        with plain_errors():
+            release = history.numbered(
+                state, request.match_info["name"], _number(request.match_info["number"])
+            )
+        services = [_service(state, spec) for _, spec in sorted(history.specs_of(state, release).items())]
+        return render.json_response(_summary(state, release) | {"services": services})
+
+    async def diff(self, request: web.Request) -> web.Response:
+        """Compare the releases ?from= and ?to=. `to` defaults to the latest, `from` to the one before it."""
+        state = await self._context.control().read_state()
+        stack = request.match_info["name"]
+        old = _latest(state, stack)
+        new = _latest(state, stack)
+        with plain_errors():
+            if "to" in request.query:
+                new = history.numbered(state, stack, _number(request.query["to"]))
+            if "from" in request.query:
+                old = history.numbered(state, stack, _number(request.query["from"]))
+            else:
+                earlier = [item for item in history.releases_of(state, stack) if item.number < new.number]
+                old = next((item for item in reversed(earlier) if item.specs), Release(id="", stack=stack))
+        for item in (old, new):
+            if not item.specs and any(state.service_named(name) for name in item.changed):
+                raise HttpError(409, f"release {item.number} has no specs on record: compare other releases")
+        objects = [one for kind in ("network", "service") for one in _compare(state, old, new, kind)]
+        return render.json_response({"from": old.number, "to": new.number, "objects": objects})
+
+    async def roll_back(self, request: web.Request) -> web.Response:
+        """Return the stack to an earlier release, as a new one, unless ?plan=true."""
+        dry_run = body.strict_flag(request, "plan")
+        params = body.convert(_RollbackBody, await body.read_object(request))
+        state = await self._context.unfiltered_control().read_state()
+        stack = request.match_info["name"]
+        current = _latest(state, stack)
+        key = self._context.new_id()
+        with plain_errors():
+            target = rollback.choose_target(state, current, params.to)
+        applied: list[Step] = []
+        number = None
+        try:
+            steps = rollback.plan(
+                state.at, state, target, key, run_jobs=params.run_jobs, user=restricted_user()
+            )
+            if dry_run or not any(step.command for step in steps):
+                skip_default_line()
+            else:
+                await audit(request, stack=stack, release=target.number)
+                release = Release(
+                    id=key,
+                    stack=stack,
+                    source="rollback",
+                    message=params.message,
+                    restores=target.number,
+                    commit=target.commit,
+                    dirty=target.dirty,
+                )
+                follows = current.number if params.current is None else params.current
+                number = await shielded(apply_as_release(self._context, release, steps, applied, follows))
+        except StackError as error:
+            return error_response(error, applied)
+        return steps_response(steps, release=number, target=_summary(state, target))
+
+
+def _latest(state: ClusterState, stack: str) -> Release:
+    if (release := history.latest(state, stack)) is not None:
+        return release
+    if not levels.is_in_use(state, levels.RELEASES):
+        raise HttpError(400, NOT_RECORDED)
+    raise HttpError(404, f"stack {stack} has no releases: see 'swarmpy stack ls'")
+
+
+def _number(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,18}", text):
+        raise HttpError(400, f"invalid release {text!r}: use a number from 'swarmpy stack history'")
+    return int(text)
+
+
+def _summary(state: ClusterState, release: Release) -> render.Json:
+    fields = (
+        "number",
+        "state",
+        "reason",
+        "source",
+        "author",
+        "message",
+        "commit",
+        "dirty",
+        "atomic",
+        "changed",
+    )
+    return {name: getattr(release, name) for name in fields} | {
+        "restores": release.restores or None,
+        "created_at": render.timestamp(release.created_at),
+        "ended_at": render.timestamp(release.ended_at) if release.ended_at else None,
+        "images": {name: spec.image for name, spec in sorted(history.specs_of(state, release).items())},
+    }
+
+
+def _revision(state: ClusterState, file: FileReference) -> int | None:
+    found = state.table(REGISTRY[file.kind]).get(file.id)
+    return found.revision if found else None
+
+
+def _service(state: ClusterState, kept: ReleaseSpec) -> render.Json:
+    text = specs.text_of(kept)
+    files = [
+        {"kind": file.kind, "name": file.name, "revision": _revision(state, file)}
+        for file in service_view(text).task_template.container.files
+    ]
+    return {"name": kept.name, "image": kept.image, "files": files, "spec": parse_spec(text)}
+
+
+def _compare(state: ClusterState, old: Release, new: Release, kind: str) -> Iterator[render.Json]:
+    before = history.specs_of(state, old, kind)
+    after = history.specs_of(state, new, kind)
+    view = service_view if kind == "service" else network_view
+    for name in sorted(before.keys() | after.keys()):
+        item: render.Json = {"kind": kind, "name": name}
+        if name not in before or name not in after:
+            yield item | {"action": "create" if name in after else "remove", "changes": []}
+        elif found := list(differences(view(specs.text_of(before[name])), view(specs.text_of(after[name])))):
+            yield item | {"action": "update", "changes": [_with_revisions(state, one) for one in found]}
+        elif before[name].id != after[name].id and (user := restricted_user()) and user.role == "viewer":
+            hidden = Difference("values that a viewer does not see", "(hidden)", "(hidden)")
+            yield item | {"action": "update", "changes": [hidden]}
+
+
+def _with_revisions(state: ClusterState, change: Difference) -> Difference:
+    """Name the revisions of a secret or config instead of their IDs."""
+
+    def show(value: Any) -> Any:
+        found = state.secrets.get(value) or state.configs.get(value)
+        return f"{found.name}, revision {found.revision}" if found else value
+
+    is_file = change.path.endswith((".SecretID", ".ConfigID"))
+    return Difference(change.path, show(change.old), show(change.new)) if is_file else change

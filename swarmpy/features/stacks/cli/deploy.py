@@ -1,0 +1,396 @@
+"""`swarmpy stack deploy` and `stack config`: load Compose files, pin images, and send the whole stack."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from swarmpy import compose
+from swarmpy.cli.commands.service import image_registry
+from swarmpy.cli.commands.service.spec import Spec, ensure_section, set_field
+from swarmpy.cli.commands.service.waiting.outcome import outages_first
+from swarmpy.cli.commands.service.waiting.port_conflicts import (
+    publishes_ports,
+    read_conflicts,
+    warn_of_late_conflicts,
+)
+from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
+from swarmpy.cli.format.human import escape_control
+from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
+from swarmpy.compose.scope import Scope, is_external
+from swarmpy.compose.variables import LostVariable, lost_variables, names_in_effect
+from swarmpy.features.routes.cli import urls
+from swarmpy.features.stacks.cli import binds, built_images, external, git, releases, report, variables
+from swarmpy.features.stacks.cli.handlers import check_may_change, list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.report import Step
+from swarmpy.features.stacks.cli.warning_log import WarningLog
+from swarmpy.model.labels import ROUTES_LABEL
+
+IMAGE_LABEL = "com.docker.stack.image"
+MAX_CONCURRENT_LOOKUPS = 8
+"""Maximum number of concurrent registry lookups."""
+DEPLOY_TIMEOUT = 300.0
+_DEPLOYED = ("create", "update", "keep")
+RECREATE_TIMEOUT = 3600.0
+"""With --recreate, the request also lasts until the old tasks have stopped."""
+
+
+def _load_project(parsed: ParsedArgs, name: str = "") -> compose.Project:
+    try:
+        return compose.load(
+            parsed.get_list("compose-file"),
+            environ=os.environ,
+            env_files=parsed.get_list("env-file"),
+            profiles=parsed.get_list("profile"),
+            interpolate=not parsed.get_bool("skip-interpolation"),
+            name=name,
+        )
+    except compose.ComposeError as error:
+        raise CommandError(str(error)) from None
+
+
+def config(parsed: ParsedArgs) -> int:
+    """Print the merged files. Needs no daemon."""
+    project = _load_project(parsed)
+    for warning in project.warnings:
+        warn(f"Warning: {warning}")
+    sys.stdout.buffer.write(project.dump().encode())  # YAML is UTF-8 in every locale
+    return 0
+
+
+def deploy(parsed: ParsedArgs) -> int:
+    """Deploy a stack, or with --plan print the changes without applying them."""
+    name, resolve = validate_stack_name(parsed.args[0]), parsed.get_str("resolve-image", "always")
+    if resolve not in ("always", "changed", "never"):
+        raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
+    project = _load_project(parsed, name)
+    try:
+        stack = compose.convert(project, name)
+    except compose.ComposeError as error:
+        raise CommandError(str(error)) from None
+    client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
+    record = _read_record(client, name, stack)
+    shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
+    with WarningLog(() if shows_all else record.get("warnings", ())) as log:
+        lost = _unconfirmed_losses(client, project, stack, record, parsed)
+        for warning in variables.other_warnings(stack.warnings, lost):
+            log.add(warning)
+        variables.check(lost, plan=parsed.get_bool("plan"))
+        steps, release, known = _submit(client, project, stack, parsed, log)
+        if parsed.get_bool("plan"):
+            report.print_plan(steps)
+            return 0
+        report.print_steps(steps)
+        report.print_outcome(name, steps)
+        ids = [step["id"] for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+        with outages_first(client, ids):
+            if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
+                releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
+            elif not parsed.get_bool("detach"):
+                _wait(client, steps, known, log, quiet=parsed.get_bool("quiet"))
+                releases.check_outcome(client, name, release)
+    if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
+        urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
+    return 0
+
+
+def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, Any]:
+    """Return the stack's history, or {} from a daemon before 0.3.0. Without an answer, print the warnings."""
+    try:
+        check_may_change(client, [name])
+        record: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
+    except CommandError as error:
+        if isinstance(error, ApiError) and error.status == 404:
+            return {}
+        for warning in stack.warnings:
+            warn(f"Warning: {warning}")
+        raise
+    return record
+
+
+def _unconfirmed_losses(
+    client: Client, project: compose.Project, stack: compose.Stack, record: dict[str, Any], parsed: ParsedArgs
+) -> list[LostVariable]:
+    if all(use.is_set for use in project.variables):
+        return []
+    name, recorded = parsed.args[0], record.get("variables")
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
+    lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
+    return [item for item in lost if item.name not in parsed.get_list("allow-unset")]
+
+
+def _submit(
+    client: Client, project: compose.Project, stack: compose.Stack, parsed: ParsedArgs, log: WarningLog
+) -> tuple[list[Step], int | None, list[str]]:
+    """Build, pin and send the stack. Return the steps, the release's number and the known port conflicts."""
+    name, resolve = parsed.args[0], parsed.get_str("resolve-image", "always")
+    auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
+    if parsed.get_bool("atomic") or parsed.get_str("message"):
+        releases.read_history(client, name)  # an older daemon would ignore both
+    external.check_networks(client, project, name)
+    built = _build(client, project, name, parsed)
+    existing = list_stack_objects(client, name, "/services")
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
+    _explain_updates(stack, name, deployed)
+    own = built_images.OwnBuilds(client, existing, auth)
+    reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
+    _pin_unbuilt(own, stack.services, resolve, built, reused)
+    request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
+    if built:
+        _push(own, name, stack, request, built, parsed)
+    known = read_conflicts(client, [item["ID"] for item in existing if publishes_ports(item["Spec"])])
+    if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
+        _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
+    steps, release = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
+    steps += _unreported_orphans(deployed, steps)
+    report.print_warnings(stack, steps, log)
+    _warn_of_paused_updates(existing, steps)
+    if not parsed.get_bool("plan"):
+        own.release_names()
+    return steps, release, known
+
+
+def _wait(client: Client, steps: list[Step], known: list[str], log: WarningLog, *, quiet: bool) -> None:
+    services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+    unchanged = {step["id"] for step in services if step["action"] == "keep"}
+    ids = [step["id"] for step in services]
+    known += (warning for step in services for warning in step["warnings"])
+    with warn_of_late_conflicts(client, ids, known):
+        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged, is_new=log.is_new)
+
+
+def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:
+    try:
+        for note in compose.explain_updates(stack, name, deployed):
+            warn(f"Warning: {note}")
+    except compose.ComposeError as error:
+        raise CommandError(f"{error}\nNothing was changed.") from None
+
+
+def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
+    """With --build, build the images and return their names."""
+    if not parsed.get_bool("build"):
+        return {}
+    list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
+    return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
+
+
+def _reuse_builds(
+    own: built_images.OwnBuilds, project: compose.Project, name: str, stack: compose.Stack, resolve: str
+) -> built_images.Pins:
+    pins = own.reuse(stack.services, built_images.buildable(project, name), ask_registry=resolve == "always")
+    built_images.check_pushed(own.client, project, name, pins)
+    return pins
+
+
+def _pin_unbuilt(
+    own: built_images.OwnBuilds,
+    services: list[Spec],
+    resolve: str,
+    built: built_images.Built,
+    reused: built_images.Pins,
+) -> None:
+    """Pin every image but those that have just been `built`."""
+    deployed = {item["Spec"]["Name"]: item["Spec"] for item in own.existing}
+    ids = {item["Spec"]["Name"]: item["ID"] for item in own.existing}
+    _pin_images(own.client.host, services, deployed, own.auth, resolve, built={*built, *reused}, ids=ids)
+    _apply_pins(services, reused)
+
+
+def _push(
+    own: built_images.OwnBuilds,
+    name: str,
+    stack: compose.Stack,
+    request: dict[str, Any],
+    built: built_images.Built,
+    parsed: ParsedArgs,
+) -> None:
+    """Push the built images and pin their services. With --plan, nothing is pushed."""
+    client, plan = own.client, parsed.get_bool("plan")
+    if not plan:
+        _send_deploy(client, name, stack, request, plan=True)  # an invalid stack must not move names
+        built_images.mark_pushed(stack.services, built)
+    pins = built_images.push(client.host, built, quiet=parsed.get_bool("quiet"), dry_run=plan)
+    own.record(stack.services, pins)
+    _apply_pins(stack.services, pins)
+
+
+def _apply_pins(services: list[Spec], pins: built_images.Pins) -> None:
+    for spec in services:
+        if pin := pins.get(image_registry.with_default_tag(_container_spec(spec)["Image"])):
+            _pin_image(spec, *pin)
+
+
+def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -> None:
+    actions = {step["name"]: step["action"] for step in steps if step["kind"] == "service"}
+    for service in services:
+        name, state = service["Spec"]["Name"], (service.get("UpdateStatus") or {}).get("State", "")
+        if state.endswith("paused") and actions.get(name) == "keep":
+            command = "resume" if service["UpdateStatus"].get("PausedByUser") else "update"
+            warn(
+                f"Warning: service {name} matches the file, but its update is paused and old tasks may still "
+                f"run: 'swarmpy service {command} {name}' resumes it"
+            )
+
+
+def _unreported_orphans(deployed: Collection[str], steps: list[Step]) -> list[Step]:
+    """Return steps for the services that are no longer in the file, which a 0.2.0 daemon does not report."""
+    warning = "is no longer in the file and keeps running: --prune removes it"
+    return [
+        {"kind": "service", "name": name, "id": "", "action": "leave", "warnings": [warning], "differs": True}
+        for name in sorted({*deployed} - {step["name"] for step in steps if step["kind"] == "service"})
+    ]
+
+
+def _announce_downtime(steps: list[Step]) -> None:
+    """Say what the request is about to wait for."""
+    services = [step for step in steps if step["kind"] == "service"]
+    removed = {step["name"] for step in services if step["action"] == "remove"}
+    if names := sorted(removed & {step["name"] for step in services if step["action"] == "create"}):
+        echo(f"Stopping {', '.join(names)} to recreate {'it' if len(names) == 1 else 'them'}")
+
+
+def _request(
+    project: compose.Project, name: str, stack: compose.Stack, auth: dict[str, str], parsed: ParsedArgs
+) -> dict[str, Any]:
+    """Return the request's body. It shares the specs with `stack`."""
+    scope = Scope(project.model, name)
+    return {
+        "Networks": stack.networks,
+        "Secrets": stack.secrets,
+        "Configs": stack.configs,
+        "Services": stack.services,
+        "RegistryAuth": auth,
+        "Prune": parsed.get_bool("prune"),
+        "PruneFiles": parsed.get_bool("prune"),
+        "Recreate": parsed.get_bool("recreate"),
+        "Declared": [
+            f"{kind}/{scope.name(key, definition)}"
+            for kind in ("network", "secret", "config")
+            for key, definition in project.model.get(f"{kind}s", {}).items()
+            if kind != "network" or is_external(definition)
+        ],
+        "Binds": binds.describe(project),
+        "Optional": stack.optional,
+        "Atomic": parsed.get_bool("atomic"),
+        "Message": parsed.get_str("message"),
+        "Variables": names_in_effect(project),
+        **git.describe(project.directory),
+    }
+
+
+def _send_deploy(
+    client: Client, name: str, stack: compose.Stack, request: dict[str, Any], *, plan: bool
+) -> tuple[list[Step], int | None]:
+    """Return the steps, followed by the objects that the file no longer has, and the release's number."""
+    try:
+        query = {"plan": "true"} if plan else None
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query=query)
+    except ApiError as error:
+        if "kind" not in error.details:
+            if error.status == 404:
+                raise CommandError("the daemon is too old for 'swarmpy stack': upgrade it to 0.2.0") from None
+            raise
+        applied = [step for step in error.details["steps"] if step["action"] != "keep"]
+        report.print_steps(applied)
+        maybe_partial = (
+            applied or error.status == 503
+        )  # without a leader, the last write may still be committed
+        outcome = (
+            "The stack may be partly deployed: deploy it again." if maybe_partial else "Nothing was changed."
+        )
+        raise CommandError(
+            f"{report.location_prefix(stack, error.details)}{escape_control(error.text)}\n{outcome}"
+        ) from None
+    if "leftovers" not in reply:
+        if request["Recreate"]:
+            raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")
+        if request["Binds"] or request["PruneFiles"]:
+            warn("Warning: a daemon before 0.3.0 checks no bind sources, and prunes only services")
+    if any(stack.optional.values()) and "optional" not in reply:
+        warn(
+            "Warning: a daemon before 0.4.0 ignores container_name, links, platform and a list under "
+            "depends_on, and takes no route's port from ports or expose"
+        )
+    return [*reply["steps"], *reply.get("leftovers", ())], reply.get("release")
+
+
+def _container_spec(spec: Spec) -> Spec:
+    return ensure_section(spec, "TaskTemplate.ContainerSpec")
+
+
+def _registry_auth(services: list[Spec]) -> dict[str, str]:
+    from swarmpy.cli.credentials import auth_header
+
+    headers = {
+        image: auth_header(image) for image in {_container_spec(service)["Image"] for service in services}
+    }
+    return {service["Name"]: headers[_container_spec(service)["Image"]] for service in services}
+
+
+def _pin_images(
+    host: str,
+    services: list[Spec],
+    deployed: dict[str, Spec],
+    auth: dict[str, str],
+    resolve: str,
+    *,
+    built: Collection[str] = (),
+    ids: Mapping[str, str] | None = None,
+) -> None:
+    """Pin each service's image digest and platforms.
+
+    An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
+    registry outage restarts nothing. The `built` images are left to the caller. `ids` has the IDs of the
+    deployed services by name, whose stored credentials serve where `auth` has none.
+    """
+    lookups: dict[tuple[str, str], list[Spec]] = {}
+    kept: set[str] = set()
+    for spec in services:
+        image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})
+        if image_registry.with_default_tag(image) in built:
+            continue
+        same_in_file = old.get("Labels", {}).get(IMAGE_LABEL) == image
+        # `service update --image` changes the image but not the label.
+        unchanged = same_in_file and image_registry.is_pinned_from(_container_spec(old)["Image"], image)
+        if unchanged:
+            kept.add(spec["Name"])
+            _pin_image(
+                spec,
+                _container_spec(old)["Image"],
+                ensure_section(old, "TaskTemplate.Placement").get("Platforms"),
+            )
+        elif image_registry.is_reference(image):
+            _pin_image(spec, image_registry.with_default_tag(image), None)
+        if image_registry.is_reference(image) and (
+            resolve == "always" or (resolve == "changed" and not unchanged)
+        ):
+            lookups.setdefault(
+                (image_registry.with_default_tag(image), auth.get(spec["Name"], "")), []
+            ).append(spec)
+
+    def look_up(key: tuple[str, str]) -> image_registry.Pin | None:
+        lenders = dict.fromkeys((ids or {}).get(spec["Name"], "") for spec in lookups[key] if not key[1])
+        answers = (image_registry.lookup_digest(Client(host), *key, lender) for lender in lenders or [""])
+        return next(filter(None, answers), None)
+
+    with ThreadPoolExecutor(MAX_CONCURRENT_LOOKUPS) as pool:
+        results = list(pool.map(look_up, lookups))
+    for ((image, _), specs), resolved in zip(lookups.items(), results, strict=True):
+        if resolved is None:
+            warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
+            for name in (spec["Name"] for spec in specs if spec["Name"] in kept):
+                warn(f"Warning: service {name} keeps its deployed image, even if the tag has moved")
+            continue
+        for spec in specs:
+            _pin_image(spec, *resolved)
+
+
+def _pin_image(spec: Spec, image: str, platforms: Any) -> None:
+    _container_spec(spec)["Image"] = image
+    set_field(spec, "TaskTemplate.Placement.Platforms", platforms)

@@ -1,0 +1,151 @@
+"""`swarmpy stack ls | ps | services | rm`. As in Swarm, a stack is the set of objects with its label."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from swarmpy.cli.commands.propagation import wait_for_nodes
+from swarmpy.cli.commands.service.handlers import print_services
+from swarmpy.cli.commands.service.waiting.progress import RUNNING, STATE_ORDER
+from swarmpy.cli.commands.task_table import print_tasks
+from swarmpy.cli.format.human import escape_control, natural_sort_key
+from swarmpy.cli.format.output import echo, print_list, warn
+from swarmpy.cli.format.progress import POLL_INTERVAL
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client, filter_query, is_tcp
+from swarmpy.client.outage import outlast_outage
+
+NAMESPACE_LABEL = "com.docker.stack.namespace"
+
+
+def validate_stack_name(name: str) -> str:
+    """Return `name` if it is a valid stack name. Raises CommandError otherwise."""
+    if not re.fullmatch(r"[a-zA-Z0-9][a-zA-Z0-9_-]*", name):
+        raise CommandError(f"invalid stack name {name!r}: use letters, digits, - and _")
+    return name
+
+
+def check_may_change(client: Client, names: Iterable[str]) -> None:
+    """Raise CommandError if the token's user cannot change one of the stacks.
+
+    The daemon hides other stacks, so removing one would seem to succeed, and it refuses a deployment only
+    after the build.
+    """
+    if not is_tcp(client.host):
+        return
+    allowed = client.get("/swarmpy/v1/permissions")
+    user, stacks = allowed["user"], allowed["stacks"]
+    if "deploy" not in allowed["actions"]:
+        raise CommandError(
+            f"user {user} is a {allowed['role']}, and changing a stack needs the role deployer"
+        )
+    if other := next((name for name in names if stacks is not None and name not in stacks), None):
+        raise CommandError(
+            f"stack {other} is not a stack of user {user} ({', '.join(stacks)}): an admin adds it with "
+            f"'swarmpy user update --stack-add {other} {user}'"
+        )
+
+
+def list_stack_objects(
+    client: Client, name: str, path: str, extra_filters: Iterable[tuple[str, str]] = (), **query: str
+) -> Any:
+    """List the stack's objects at the API endpoint `path`."""
+    return client.get(
+        path,
+        **query,
+        **filter_query([*extra_filters, ("label", f"{NAMESPACE_LABEL}={validate_stack_name(name)}")]),
+    )
+
+
+def ls(parsed: ParsedArgs) -> int:
+    """List stacks with the number of their services."""
+    objects = Client(parsed.host).get("/services", **filter_query([("label", NAMESPACE_LABEL)]))
+    counts = Counter(item["Spec"]["Labels"][NAMESPACE_LABEL] for item in objects)
+    rows = [
+        {"Name": escape_control(name), "Services": str(counts[name])}
+        for name in sorted(counts, key=natural_sort_key)
+    ]
+    headers = {"Name": "NAME", "Services": "SERVICES"}
+    print_list(rows, headers, tuple(headers), format_=parsed.get_str("format"), quiet=False)
+    return 0
+
+
+def ps(parsed: ParsedArgs) -> int:
+    """List a stack's tasks."""
+    client, name = Client(parsed.host), parsed.args[0]
+    if not (tasks := list_stack_objects(client, name, "/tasks", parsed.get_list("filter"))):
+        raise CommandError(f"nothing found in stack: {name}")
+    print_tasks(client, tasks, parsed)
+    return 0
+
+
+def services(parsed: ParsedArgs) -> int:
+    """List a stack's services."""
+    name = parsed.args[0]
+    if objects := list_stack_objects(
+        Client(parsed.host), name, "/services", parsed.get_list("filter"), status="true"
+    ):
+        print_services(objects, parsed)
+    else:
+        warn(f"Nothing found in stack: {name}")
+    return 0
+
+
+def remove(parsed: ParsedArgs) -> int:
+    """Remove stacks, continuing after failures, and wait until their tasks have stopped."""
+    client, names = Client(parsed.host), list(map(validate_stack_name, parsed.args))
+    check_may_change(client, names)
+    failures: list[str] = []
+    for name in names:
+        objects = {
+            kind: list_stack_objects(client, name, f"/{kind}s") for kind in ("service", "secret", "config")
+        }
+        objects["network"] = list_stack_objects(client, name, "/networks", [("scope", "swarm")])
+        if not any(objects.values()):
+            warn(f"Nothing found in stack: {name}")
+        for kind, items in objects.items():
+            for object_name, key in sorted(
+                (item.get("Spec", item)["Name"], item.get("ID") or item["Id"]) for item in items
+            ):
+                echo(f"Removing {kind} {object_name}")
+                try:
+                    client.call("DELETE", f"/{kind}s/{key}")
+                except ApiError as error:
+                    if error.status != 404:
+                        failures.append(f"cannot remove {kind} {object_name}: {error.message}")
+    for name in names if not parsed.get_bool("detach") and not failures else ():
+        outlast_outage(partial(_wait_until_stopped, client, name), warn)
+        wait_for_nodes(client)
+    if failures:
+        raise CommandError("\n".join(failures))
+    return 0
+
+
+def _wait_until_stopped(client: Client, name: str) -> None:
+    """Wait for the stack's tasks to stop, ignoring tasks on nodes that are down."""
+    last_reported = 0
+    while True:
+        tasks = list_stack_objects(client, name, "/tasks", [("desired-state", "remove")])
+        tasks = [task for task in tasks if STATE_ORDER.get(task["Status"]["State"], RUNNING + 1) <= RUNNING]
+        down = (
+            {item["ID"] for item in client.get("/nodes") if item["Status"]["State"] == "down"}
+            if tasks
+            else ()
+        )
+        stopping = sum(task.get("NodeID") not in down for task in tasks)
+        if not stopping:
+            if tasks:
+                warn(
+                    f"Warning: {len(tasks)} tasks of {name} are on nodes that are down and will stop "
+                    "when those nodes return"
+                )
+            return
+        if stopping != last_reported:
+            echo(f"Waiting for {stopping} {'task' if stopping == 1 else 'tasks'} of {name} to stop")
+        last_reported = stopping
+        time.sleep(POLL_INTERVAL)

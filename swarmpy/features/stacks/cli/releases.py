@@ -1,0 +1,220 @@
+"""`swarmpy stack history | diff | rollback`, and waiting for the end of a release."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any
+
+from swarmpy.cli.commands.propagation import wait_for_nodes
+from swarmpy.cli.commands.service.waiting.outcome import outages_first
+from swarmpy.cli.commands.service.waiting.rollout import MAX_REDRAWN_LINES
+from swarmpy.cli.format.human import escape_control, time_ago, truncate
+from swarmpy.cli.format.output import echo, print_list, warn
+from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
+from swarmpy.client.outage import outlast_outage
+from swarmpy.features.stacks.cli import report
+from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.warning_log import WarningLog
+
+Release = dict[str, Any]
+_HEADERS = {
+    "Number": "RELEASE",
+    "CreatedSince": "CREATED",
+    "Author": "AUTHOR",
+    "Commit": "COMMIT",
+    "State": "STATE",
+    "Description": "DESCRIPTION",
+    "CreatedAt": "CREATED AT",
+    "Message": "MESSAGE",
+    "Reason": "REASON",
+    "Images": "IMAGES",
+}
+_COLUMNS = ("Number", "CreatedSince", "Author", "Commit", "State", "Description")
+
+
+def read_history(client: Client, name: str) -> dict[str, Any]:
+    """Return the reply of GET /swarmpy/v1/stacks/{name}/releases."""
+    try:
+        reply: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
+    except ApiError as error:
+        if error.status == 404:
+            raise CommandError("the daemon is too old for stack releases: upgrade it to 0.3.0") from None
+        raise
+    return reply
+
+
+def _releases(client: Client, name: str) -> list[Release]:
+    reply = read_history(client, name)
+    if not reply["releases"]:
+        raise CommandError(reply["notice"] or f"stack {name} has no releases: see 'swarmpy stack ls'")
+    return list(reply["releases"])
+
+
+def history(parsed: ParsedArgs) -> int:
+    """List a stack's releases, oldest first."""
+    releases = _releases(Client(parsed.host), validate_stack_name(parsed.args[0]))
+    rows = [_row(release, full=parsed.get_bool("no-trunc")) for release in releases]
+    print_list(rows, _HEADERS, _COLUMNS, format_=parsed.get_str("format"), quiet=False)
+    return 0
+
+
+def _row(release: Release, *, full: bool) -> dict[str, str]:
+    changed = ", ".join(release["changed"])
+    action = {
+        "rollback": f"rollback to {release['restores']}",
+        "existing": "the stack before its history began",
+    }.get(release["source"], "" if release["message"] else changed and f"changed {changed}")
+    description = "; ".join(filter(None, (action, release["message"], release["reason"])))
+    row = {
+        "Number": str(release["number"]),
+        "CreatedSince": time_ago(release["created_at"]),
+        "Author": release["author"],
+        "Commit": release["commit"][: None if full else 7] + ("-dirty" if release["dirty"] else ""),
+        "State": release["state"],
+        "Description": description if full else truncate(description, 80),
+        "CreatedAt": release["created_at"],
+        "Message": release["message"],
+        "Reason": release["reason"],
+        "Images": ", ".join(f"{name}={image}" for name, image in release["images"].items()),
+    }
+    return {key: escape_control(value) for key, value in row.items()}
+
+
+def diff(parsed: ParsedArgs) -> int:
+    """Show what the latest release changed, what release N changed, or how N and M differ."""
+    client, name, numbers = Client(parsed.host), validate_stack_name(parsed.args[0]), parsed.args[1:]
+    _releases(client, name)
+    query = dict(zip(("to", "from"), reversed(numbers), strict=False))
+    reply = client.get(f"/swarmpy/v1/stacks/{name}/diff", **query)
+    start = f"release {reply['from']}" if reply["from"] else "an empty stack"
+    echo(f"{'Changes' if reply['objects'] else 'No changes'} from {start} to release {reply['to']}")
+    report.print_differences(reply["objects"])
+    return 0
+
+
+def rollback(parsed: ParsedArgs) -> int:
+    """Return a stack to an earlier release, or with --plan print the changes without applying them."""
+    client, name, plan = Client(parsed.host), validate_stack_name(parsed.args[0]), parsed.get_bool("plan")
+    releases = _releases(client, name)
+    request = {
+        "To": parsed.values["to"] if parsed.has("to") else None,
+        "RunJobs": parsed.get_bool("run-jobs"),
+        "Message": parsed.get_str("message"),
+    }
+    query = {"plan": "true"} if plan else None
+    try:
+        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/rollback", request, query=query)
+    except ApiError as error:
+        if error.status != 503:
+            raise
+        advice = f"The rollback may have started: see 'swarmpy stack history {name}' before you try again."
+        raise CommandError(f"{escape_control(error.text)}\n{advice}") from None
+    steps, target = [*reply["steps"], *reply["leftovers"]], reply["target"]
+    _warn_of_target(target, releases)
+    report.print_warnings(None, steps, WarningLog())
+    if plan or reply["release"]:
+        message = f" ({target['message']})" if target["message"] else ""
+        echo(
+            escape_control(
+                f"{'Rollback of' if plan else 'Rolling back'} {name} to release {target['number']}{message}"
+            )
+        )
+    if plan:
+        report.print_plan(steps)
+        return 0
+    report.print_steps(steps)
+    if reply["release"] is None:
+        echo(f"Stack {name} already has the specs of release {target['number']}; --to chooses another")
+    elif not parsed.get_bool("detach"):
+        ids = [step["id"] for step in steps if step["kind"] == "service"]
+        with outages_first(client, ids):
+            _check(name, wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0])
+        echo(f"Release {reply['release']} succeeded: stack {name} is back at release {target['number']}")
+    return 0
+
+
+def _warn_of_target(target: Release, releases: list[Release]) -> None:
+    if target["state"] != "succeeded":
+        warn(f"Warning: release {target['number']} did not succeed")
+    elif any(item["restores"] and item["number"] == target["number"] + 1 for item in releases):
+        warn(f"Warning: release {target['number']} was left by an earlier rollback")
+
+
+def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
+    """Wait for an atomic release and, if it fails, for its rollback. Raises CommandError if it fails."""
+    release, following = wait(client, name, number, quiet=quiet)
+    if release["state"] == "running":
+        warn(f"Release {number} is not rolled out yet: run 'swarmpy stack promote|abort {name}'")
+        return
+    if release["state"] != "failed" or following is None or not following["restores"]:
+        _check(name, release)
+        echo(f"Release {number} succeeded")
+        return
+    warn(escape_control(f"Release {number} failed: {release['reason']}"))
+    echo(f"Rolling back {name} to release {following['restores']}")
+    _check(name, wait(client, name, following["number"], quiet=quiet)[0])
+    raise CommandError(
+        f"release {number} failed, and stack {name} is back at release {following['restores']}"
+    )
+
+
+def check_outcome(client: Client, name: str, number: int | None) -> None:
+    """After a deployment's services have converged, raise CommandError if its release has failed all the
+    same. Say what it is waiting for if it has not ended.
+    """
+    listed = _read_patiently(client, name) if number else []
+    for release in (item for item in listed if item["number"] == number):
+        if release["state"] == "failed":
+            _check(name, release)
+        elif release["state"] == "running" and not release.get("awaits_promotion"):
+            waits = "; ".join(f"{service}: {text}" for service, text in release["progress"].items())
+            warn(escape_control(f"Warning: release {number} has not ended ({waits})"))
+
+
+def _check(name: str, release: Release) -> None:
+    if release["state"] != "succeeded":
+        ending = "failed" if release["state"] == "failed" else "was superseded"
+        raise CommandError(
+            f"release {release['number']} {ending}: {escape_control(release['reason'])}\n"
+            f"  see 'swarmpy stack history {name}' and 'swarmpy stack ps --no-trunc {name}'"
+        )
+
+
+def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Release, Release | None]:
+    """Show a release's progress until it ends or needs a promotion. Return it, and the next one if any."""
+    writer: ProgressWriter | None = QuietProgressWriter() if quiet else None
+    try:
+        while True:
+            releases = {item["number"]: item for item in _read_patiently(client, name)}
+            if (release := releases.get(number)) is None:
+                raise CommandError(f"release {number} is no longer in the history of stack {name}")
+            if release["state"] == "succeeded" or release.get("awaits_promotion"):
+                _wait_for_nodes(client, name)
+            if release["state"] != "running":
+                return release, releases.get(number + 1)
+            lines = release["progress"]
+            plain = not sys.stdout.isatty() or len(lines) > MAX_REDRAWN_LINES
+            writer = writer or ProgressWriter(sys.stdout, plain=plain)
+            for service, text in lines.items():
+                writer.update_line(service, text)
+            if release.get("awaits_promotion"):
+                return release, None
+            time.sleep(POLL_INTERVAL)
+    except KeyboardInterrupt:
+        echo("Operation continuing in background.")
+        raise
+
+
+def _read_patiently(client: Client, name: str) -> list[Release]:
+    try:
+        return list(outlast_outage(lambda: read_history(client, name), warn)["releases"])
+    except CommandError as error:
+        raise CommandError(f"{error.message}\nSee 'swarmpy stack history {name}'.") from None
+
+
+def _wait_for_nodes(client: Client, name: str) -> None:
+    services = outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
+    wait_for_nodes(client, [service["ID"] for service in services])

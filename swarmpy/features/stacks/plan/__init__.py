@@ -1,0 +1,1 @@
+"""Plans of deployments, and the releases that carry them out."""

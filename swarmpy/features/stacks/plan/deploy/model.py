@@ -1,0 +1,172 @@
+"""The input and output of the stack planner."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from swarmpy.model import commands as c
+from swarmpy.model import platforms
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.kinds import Kind
+from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
+from swarmpy.model.limits import MAX_ALIASES
+from swarmpy.model.objects import User
+from swarmpy.model.specs.base import UInt32
+from swarmpy.model.streams.bind_sources import Source
+from swarmpy.state.cluster_state import ClusterState
+
+NAMESPACE_LABEL = "com.docker.stack.namespace"
+
+FileKind = Literal["secret", "config"]
+File = tuple[FileKind, str, bytes]
+"""The kind, spec and data of a secret or config."""
+
+
+class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """What the client knows about the source of a bind mount."""
+
+    project_path: str = ""
+    """The path relative to the project's folder; empty if it is outside."""
+    create: bool | None = None
+    """`create_host_path`, if the file sets it."""
+    short_form: bool = False
+    """Whether the file has it as SOURCE:TARGET, for which Compose creates a missing source."""
+    has_content: bool = False
+    """Whether the client has a file there, or a directory that is not empty."""
+    data: bytes = b""
+    """The content of a file that may be sent to the nodes."""
+    uid: UInt32 = msgspec.field(default=0, name="UID")
+    gid: UInt32 = msgspec.field(default=0, name="GID")
+    mode: UInt32 = 0o444
+
+
+class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A further name of a service, on the network with this name."""
+
+    name: str
+    network: str
+
+
+class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """What a file asks for beside a service's spec. It applies where it can; see optional.py."""
+
+    start_after: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_DEPENDENCIES)] = ()
+    aliases: Annotated[tuple[Alias, ...], msgspec.Meta(max_length=MAX_ALIASES)] = ()
+    platform: str = ""
+    route_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    """The port of the routes that name none."""
+
+    def is_native(self, architecture: str) -> bool:
+        """Return whether `platform` is that of a node with this architecture."""
+        return platforms.architecture(architecture) == platforms.split(self.platform)[1]
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """The specs of a stack's objects. Services refer to networks, secrets and configs by name."""
+
+    name: str
+    networks: tuple[str, ...] = ()
+    files: tuple[File, ...] = ()
+    services: tuple[tuple[str, str], ...] = ()
+    """The spec and registry credentials of each service."""
+    prune: bool = False
+    prune_files: bool = False
+    recreate: bool = False
+    declared: frozenset[str] = frozenset()
+    """`KIND/NAME` of further objects that the file has, such as external ones. They are not leftovers."""
+    binds: Mapping[str, Bind] = field(default_factory=dict)
+    """By source."""
+    optional: Mapping[str, OptionalKeys] = field(default_factory=dict)
+    """By service name."""
+    known_keys: frozenset[str] = frozenset()
+    """The `optional_key_ids` of the last deployment."""
+    exact_files: bool = False
+    """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
+    user: User | None = None
+    """The user whose permissions apply; None for a local socket."""
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What the nodes reported for a deployment."""
+
+    sources: Mapping[str, Mapping[str, Source]] = field(default_factory=dict)
+    """The bind sources by node ID and path. One that could not be checked is left out."""
+    problems: Mapping[str, str] = field(default_factory=dict)
+    """By node ID, why sources are left out."""
+    local_node: str = ""
+    """The ID of the manager that the client is connected to."""
+    image_volumes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """By task ID, the paths of the volumes that only its image declares."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A changed field; None means absent."""
+
+    path: str
+    old: Any
+    new: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The action for one object: "create", "update", "remove", "keep", or "leave" for an object that the
+    stack no longer has. The last two have no command, and neither has the kind "directory".
+    """
+
+    kind: str
+    name: str
+    action: str
+    id: str
+    """The object's ID. For a directory, that of the node on which it is created."""
+    command: c.AnyCommand | None = None
+    differences: tuple[Difference, ...] = ()
+    restarts: int = 0
+    """Number of tasks that will be replaced."""
+    warnings: tuple[str, ...] = ()
+    stage: int = 0
+    """A step must be stored before any of a later stage is submitted."""
+    notes: tuple[str, ...] = ()
+    """What the step does that the file does not say, and why."""
+    remaining: tuple[str, ...] = ()
+    """How the object differs from the file after the deployment, and what to do about it."""
+    awaits_tasks: bool = False
+    """Whether the removed service's tasks must have stopped before a later stage is submitted."""
+    ignores_dependencies: bool = False
+    """Whether the service's tasks start without waiting for its dependencies."""
+
+
+class StackError(Exception):
+    """An object in the stack failed admission."""
+
+    def __init__(self, kind: str, name: str, error: ClusterError) -> None:
+        super().__init__(f"{kind} {name}: {error.message}")
+        self.kind, self.name, self.error = kind, name, error
+
+
+def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:
+    """Return a stack's objects of one kind, sorted by name. Old revisions are left out."""
+    latest = (state.named(kind, name) for name in sorted({item.name for item in state.table(kind)}))
+    return [item for item in latest if item and item.view.labels.get(NAMESPACE_LABEL) == namespace]
+
+
+def key_id(service: str, value: str = "") -> str:
+    """Return the short form in which a release records a service, or one of its names or platforms."""
+    return hashlib.sha256(f"{service} {value}".encode(errors="replace")).hexdigest()[:12]
+
+
+def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
+    """Return what a release records of the optional keys, so that the next can tell which are new."""
+    found = {
+        key_id(service, value)
+        for service, keys in optional.items()
+        for value in ("", keys.platform, *(alias.name for alias in keys.aliases))
+    }
+    return tuple(sorted(found))

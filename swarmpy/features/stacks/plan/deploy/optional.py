@@ -1,0 +1,260 @@
+"""Applies the Compose keys that swarmpy 0.3.0 ignored: a list under `depends_on`, `container_name`, `links`,
+`platform`, and a route's port from `ports` or `expose`.
+
+Files with these keys are in use, so two rules hold for all of them. One that would refuse the service, or
+leave it without a node, is skipped with a warning. One that would be the only reason to replace tasks waits
+for the service's next change, unless the file is known to have gained it.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError, key_id
+from swarmpy.model import platforms
+from swarmpy.model.labels import ROUTES_LABEL, dependencies
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import ServiceSpec, compact_json, service_view
+from swarmpy.plan.admission.placement import placement_warnings
+from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
+from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.volumes.homes import home_node_id
+from swarmpy.plan.volumes.mounts import node_name
+
+Spec = dict[str, Any]
+_ARCHITECTURE = "node.platform.arch"
+
+
+@dataclass(frozen=True, slots=True)
+class _Setting:
+    """One effect of a key on a spec."""
+
+    title: str
+    edit: Callable[[Spec], None]
+    is_urgent: bool
+    """Whether it does not wait for another change: the service has it already, or the user has just asked."""
+    obstacle: str = ""
+    """Why it must be skipped, if that is known beforehand."""
+    verify: Callable[[Draft, Service], str] | None = None
+    """Returns why the admitted service cannot keep it, or ""."""
+    is_silent: bool = False
+    """Whether a running service does not miss it."""
+
+
+def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec], None]) -> None:
+    """Have `submit` add the service's step, with those of its optional keys that apply. Raises StackError."""
+    keys = draft.stack.optional.get(spec["Name"], OptionalKeys())
+    view = service_view(compact_json(spec))
+    settings = [item for find in _FINDERS for item in find(draft, view, old, keys)]
+    if not settings:
+        submit(spec)
+        return
+    trial = _Trial(draft, spec, submit)
+    usable = [item for item in settings if not item.obstacle]
+    later = [item for item in usable if not item.is_urgent] if old else []
+    skipped = trial.apply_most([item for item in usable if item.is_urgent]) if later else None
+    if old is None or skipped is None or _replaces_tasks(draft, old):
+        later, skipped = [], trial.apply_most(usable)
+    if skipped is None:
+        raise trial.error
+    skipped += [(item, item.obstacle) for item in settings if item.obstacle]
+    draft.amend(warnings=tuple(dict.fromkeys(f"{item.title} is skipped: {why}" for item, why in skipped)))
+    if titles := dict.fromkeys(item.title for item in later if not item.is_silent):
+        draft.amend(notes=(f"the next change that replaces its tasks also applies {', '.join(titles)}",))
+
+
+class _Trial:
+    """Submits one spec with different settings. Each attempt undoes the one before."""
+
+    error: StackError
+    """Why the last attempt failed."""
+
+    def __init__(self, draft: Draft, spec: Spec, submit: Callable[[Spec], None]) -> None:
+        self._draft, self._spec, self._submit = draft, spec, submit
+        self._state, self._steps = draft.state, len(draft.steps)
+
+    def apply_most(self, settings: list[_Setting]) -> list[tuple[_Setting, str]] | None:
+        """Apply the settings that are possible, and return the others with the reasons. Return None if the
+        spec is refused whatever it has of them.
+        """
+        if not self._attempt(settings):
+            return []
+        for base in ([], *([item] for item in settings)):  # a route may be valid only with its port
+            if not self._attempt(base):
+                break
+        else:
+            self._attempt([item for item in settings if item.verify is None])
+            return None
+        kept, skipped = base, []
+        for item in (item for item in settings if item not in base):
+            wanted = [other for other in settings if other is item or other in kept]
+            if reason := self._attempt(wanted):
+                skipped.append((item, reason))
+            else:
+                kept = wanted
+        self._attempt(kept)
+        return skipped
+
+    def _attempt(self, settings: list[_Setting]) -> str:
+        """Return why the service cannot have the settings, or ""."""
+        draft, spec = self._draft, copy.deepcopy(self._spec)
+        self._undo()
+        for item in settings:
+            item.edit(spec)
+        try:
+            self._submit(spec)
+        except StackError as error:
+            self._undo()
+            self.error = error
+            return error.error.message
+        stored = draft.state.services[draft.steps[-1].id].requested
+        return next(filter(None, (item.verify(draft, stored) for item in settings if item.verify)), "")
+
+    def _undo(self) -> None:
+        self._draft.state = self._state
+        del self._draft.steps[self._steps :]
+
+
+def _replaces_tasks(draft: Draft, old: Service) -> bool:
+    """Return whether the last step gives the service new tasks."""
+    if (step := draft.steps[-1]).action == "keep":
+        return False
+    new = draft.state.services[step.id].requested
+    return (new.view.is_job and new.runs is None) or bool(is_template_dirty(new, *spec_parts(old.spec)))
+
+
+def _is_added(draft: Draft, view: ServiceSpec, value: str) -> bool:
+    """Return whether the file has gained the name or platform since its last deployment."""
+    known = draft.stack.known_keys
+    return key_id(view.name) in known and key_id(view.name, value) not in known
+
+
+# ---------------------------------------------------------------- start order
+
+
+def _start_order(
+    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+) -> Iterator[_Setting]:
+    def edit(spec: Spec) -> None:
+        names = {*keys.start_after, *dependencies.predecessors(view.labels)}
+        spec.setdefault("Labels", {})[dependencies.ORDER_LABEL] = ",".join(sorted(names))
+
+    if keys.start_after:
+        is_present = old is not None and dependencies.ORDER_LABEL in old.view.labels
+        yield _Setting("the start order", edit, is_present, is_silent=True)
+
+
+# ---------------------------------------------------------------- names
+
+
+def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
+    present = {
+        (item.target, alias)
+        for item in (old.view.task_template.networks if old else ())
+        for alias in item.aliases
+    }
+    for alias in keys.aliases:
+        if (network := draft.state.network_named(alias.network)) is None:
+            continue  # the service is refused for that
+        title, edit = f"the name {alias.name}", partial(_add_alias, alias.network, alias.name)
+        if (network.id, alias.name) in present:
+            yield _Setting(title, edit, is_urgent=True)
+            continue
+        from swarmpy.plan.access.names import is_taken
+
+        obstacle = ""
+        if is_taken(draft.state, draft.stack.name, network, alias.name):
+            obstacle = f"a neighbour on network {network.name} already finds something else by that name"
+        yield _Setting(title, edit, _is_added(draft, view, alias.name), obstacle)
+
+
+def _add_alias(network: str, name: str, spec: Spec) -> None:
+    for attachment in spec.get("TaskTemplate", {}).get("Networks") or ():
+        if attachment.get("Target") == network:
+            attachment["Aliases"] = [*(attachment.get("Aliases") or ()), name]
+
+
+# ---------------------------------------------------------------- platform
+
+
+def _platform(draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
+    """Keep tasks on nodes whose own platform it is. Their Engines then choose that image."""
+    if not keys.platform:
+        return
+    title, wanted = f"platform {keys.platform}", platforms.split(keys.platform)[1]
+    own = view.task_template.placement.constraints
+
+    def is_for_platform(text: str) -> bool:
+        value = text.removeprefix(f"{_ARCHITECTURE}==")
+        return value != text and platforms.architecture(value) == wanted
+
+    if any(is_for_platform(text.replace(" ", "")) for text in own):
+        return
+    if present := next(
+        filter(is_for_platform, old.view.task_template.placement.constraints if old else ()), ""
+    ):
+        yield _Setting(title, partial(_add_constraint, present), is_urgent=True)
+        return
+    nodes = [node for node in draft.state.nodes if constraints.node_matches(own, node)]
+    names = [one.description.architecture for one in nodes if keys.is_native(one.description.architecture)]
+    # The kernels of 32-bit machines have several names for one architecture.
+    text = f"{_ARCHITECTURE}=={max(sorted(names), key=names.count, default='')}"
+    obstacle = "" if names else "no node that the service may use has that architecture"
+    is_added = _is_added(draft, view, keys.platform)
+    yield _Setting(title, partial(_add_constraint, text), is_added, obstacle, _why_unplaceable)
+
+
+def _add_constraint(text: str, spec: Spec) -> None:
+    placement = spec.setdefault("TaskTemplate", {}).setdefault("Placement", {})
+    placement["Constraints"] = [text, *(placement.get("Constraints") or ())]
+
+
+def _why_unplaceable(draft: Draft, service: Service) -> str:
+    """Return why the constraints would leave tasks pending, or part them from their data, or ""."""
+    state, view = draft.state, service.view
+    if any(placement_warnings(state, None, service)):
+        return "the nodes with that architecture cannot run all of its tasks now"
+    slots = range(1, view.replicas + 1) if view.mode.api_name == "replicated" else ()
+    tasks = (new_task(draft.now, state, service, slot, origin="stack") for slot in slots)
+    for node in filter(None, (state.nodes.get(home_node_id(state, service, task)) for task in tasks)):
+        if not constraints.node_matches(view.task_template.placement.constraints, node):
+            return f"its data is on node {node_name(state, node.id)}, which has another architecture"
+    return ""
+
+
+# ---------------------------------------------------------------- routes
+
+
+def _route_ports(
+    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+) -> Iterator[_Setting]:
+    before = {route.address: route for route in (old.view.routes if old else ()) if not route.redirect}
+    tasks = list(draft.state.tasks_of(old.id)) if old else []
+    running = any(task.status.state == TaskState.RUNNING for task in tasks)
+    for route in view.routes if keys.route_port else ():
+        if route.port or route.redirect:
+            continue
+        title, obstacle = f"port {keys.route_port} for route {route.address}", ""
+        uses_image = route.address in before and not before[route.address].port
+        for task in tasks if uses_image else ():
+            if len(exposed := task.status.exposed_ports) == 1 and exposed[0] != keys.route_port:
+                obstacle = f"it is served on the image's port {exposed[0]}; add port= to choose one"
+        edit = partial(_set_route_port, route.address, keys.route_port)
+        yield _Setting(title, edit, not (uses_image and running), obstacle, is_silent=True)
+
+
+def _set_route_port(address: str, port: int, spec: Spec) -> None:
+    from swarmpy.model.labels import routes
+
+    spec["Labels"][ROUTES_LABEL] = routes.format_routes(
+        one._replace(port=port) if one.address == address else one for one in routes.routes_of(spec["Labels"])
+    )
+
+
+_FINDERS = (_start_order, _aliases, _platform, _route_ports)

@@ -1,0 +1,65 @@
+"""The order of a deployment's steps."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.deploy import binds, files, networks, recreate, services
+from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey, owned
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.kinds import SERVICE
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import service_view
+from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volumes.affinity import contested_volumes
+from swarmpy.state.cluster_state import ClusterState
+
+
+def plan(now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey | None = None) -> list[Step]:
+    """Return the steps in submission order. New IDs derive from `seed`. Without `survey`, bind mounts are
+    left as they are. Raises StackError.
+    """
+    bound = binds.resolve(state, stack, survey) if survey else binds.Resolution(stack)
+    stack, names = bound.stack, {service_view(spec).name for spec, _ in stack.services}
+    draft = Draft(now, without_removed(state), stack, seed)
+    for step in bound.directories:
+        draft.add(step)
+    orphans = [service for service in owned(state, SERVICE, stack.name) if service.name not in names]
+    for service in orphans if stack.prune else ():
+        draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
+    if stack.recreate:
+        recreate.remove_outdated(draft, survey or Survey(), orphans if stack.prune else [])
+    for spec in stack.networks:
+        networks.ensure(draft, spec, state)
+    for file in stack.files:
+        files.ensure(draft, file, names)
+    services.deploy(draft, bound.placements)
+    files.prune(draft, state)
+    networks.list_leftovers(draft)
+    for service in () if stack.prune else orphans:
+        _check_not_renamed(state, draft, service)
+        message = "is no longer in the file and keeps running: --prune removes it"
+        draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
+    return draft.steps
+
+
+def _check_not_renamed(before: ClusterState, draft: Draft, orphan: Service) -> None:
+    """Refuse to leave a service running on a single-writer volume that a new service takes over."""
+    live = [task for task in before.tasks_of(orphan.id) if task.desired <= TaskState.RUNNING]
+    for service in owned(draft.state, SERVICE, draft.stack.name):
+        if before.service_named(service.name) is not None or service.view.is_job:
+            continue
+        for old in live:
+            new = new_task(draft.now, draft.state, service, old.slot_key, origin="stack")
+            # The orphan's own writing must not count as a reason to share the volume.
+            kept = tuple(item for item in service.shared_volumes if item.reason != "writer")
+            if names := contested_volumes(draft.state, replace(service, shared_volumes=kept), old, new):
+                message = (
+                    f"it would write to volume {min(names)} together with service {orphan.name}, which is no "
+                    "longer in the file: add --prune to remove that service first"
+                )
+                raise StackError("service", service.name, FailedPrecondition(message))

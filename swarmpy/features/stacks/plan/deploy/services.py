@@ -1,0 +1,266 @@
+"""The steps for a stack's services."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any
+
+from swarmpy.features.stacks.plan.deploy import optional
+from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
+from swarmpy.features.stacks.plan.deploy.diff import differences
+from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import Difference, StackError, Step
+from swarmpy.model import commands as c
+from swarmpy.model.errors import ClusterError, InvalidArgument, NotFound, Unimplemented
+from swarmpy.model.images import LABEL as IMAGE_LABEL
+from swarmpy.model.images import pushed_id, repository_of
+from swarmpy.model.kinds import REGISTRY, SERVICE
+from swarmpy.model.labels import dependencies
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.access.roles import restricted
+from swarmpy.plan.admission.volume import departures
+from swarmpy.plan.admission.volume.shared import separate_copies
+from swarmpy.plan.admission.volume.warnings import definition_conflicts
+from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.orchestrator import update
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
+from swarmpy.plan.volumes.affinity import shared_by
+
+_CONSTRAINTS = "TaskTemplate.Placement.Constraints"
+
+
+def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
+    """Add the steps of the services, each in a later stage than its dependencies. Otherwise a job's earlier
+    run could release an update that is meant to wait for its next one. Raises StackError.
+    """
+    specs = {service_view(spec).name: (spec, auth) for spec, auth in draft.stack.services}
+    views = {name: service_view(spec) for name, (spec, _) in specs.items()}
+    names = {name.lower(): name for name in specs}
+    graph = {
+        name: [names[other] for other in dependencies.from_labels(view.labels) if other in names]
+        for name, view in views.items()
+    }
+    if cycle := dependencies.find_cycle(graph):
+        raise StackError("service", cycle[0], InvalidArgument(dependencies.cycle_message(cycle)))
+    pending = set(specs)
+    while pending:  # a rejected service is tried again: it may need a port that a later one releases
+        ready = [name for name in specs if name in pending and pending.isdisjoint(graph[name])]
+        ready.sort(key=lambda name: not _waits_to_start(draft, name))
+        errors: list[StackError] = []
+        for name in ready:
+            try:
+                _deploy_service(draft, *specs[name], placements.get(name))
+                pending.remove(name)
+            except StackError as error:
+                errors.append(error)
+        if len(errors) == len(ready):
+            waiting = [views[name] for name in ready]
+            holder = next((name for name in specs if _release_ports(draft, views[name], waiting)), None)
+            if holder is None:
+                raise errors[0]
+            pending.add(holder)  # again, if its update is held and so has kept the ports
+        draft.stage += 1
+    draft.withdraw_warnings(set(map(separate_copies, shared_by(draft.state.services))))
+
+
+def _waits_to_start(draft: Draft, name: str) -> bool:
+    """Such a service is stored first, so that the tasks of those that it waits for know that it does."""
+    keys = draft.stack.optional.get(name)
+    return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
+
+
+def _published(port: Port) -> tuple[str, int]:
+    return port.protocol.lower() or "tcp", port.published_port
+
+
+def _release_ports(draft: Draft, desired: ServiceSpec, waiting: list[ServiceSpec]) -> bool:
+    """Unpublish the ports that a service gives up and the `waiting` ones need, which breaks a cycle such as
+    a swap. Return whether that freed any.
+    """
+    if (service := draft.find_owned(SERVICE, desired.name)) is None:
+        return False
+    wanted = {_published(port) for view in waiting for port in view.ports if port.published_port}
+    contested = (wanted - set(map(_published, desired.ports))) & set(map(_published, service.view.ports))
+    if not contested:
+        return False
+    spec = parse_spec(service.spec)
+    ports = zip(spec["EndpointSpec"]["Ports"], service.view.ports, strict=True)
+    spec["EndpointSpec"]["Ports"] = [raw for raw, port in ports if _published(port) not in contested]
+    spec["Labels"].pop(dependencies.LABEL, None)  # a held update would keep the ports
+    command = c.UpdateService(service=service.id, version=service.version, spec=compact_json(spec))
+    draft.admit("service", service.name, "update", command)
+    listed = ", ".join(f"{number}/{protocol}" for protocol, number in sorted(contested))
+    draft.amend(notes=(f"it first releases port {listed}, which another service takes over",))
+    return True
+
+
+def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | None) -> None:
+    name, spec = service_view(text).name, parse_spec(text)
+    if not draft.stack.exact_files:
+        _resolve_files(draft, name, spec)
+    _check_references(draft, service_view(compact_json(spec)))
+    if (old := draft.find_owned(SERVICE, name)) is not None:
+        submit = partial(_update, draft, old.requested, auth=auth, placement=placement)
+    else:
+        submit = partial(_create, draft, auth=auth, replaced=draft.replaced.get(name))
+    optional.deploy(draft, spec, old and old.requested, submit)
+    stored = draft.state.services[draft.steps[-1].id]
+    draft.amend(remaining=tuple(_remaining(draft, stored, service_view(text))))
+    if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:
+        draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
+    if note := _canary_note(draft, old, stored):
+        draft.amend(notes=(note,))
+    if placement is not None:
+        draft.amend(notes=placement.notes, warnings=placement.warnings)
+
+
+def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
+    """Return what the deployment does about canaries, or "". A rollback's steps skip them."""
+    before, after = old.active_canary if old else None, new.active_canary
+    if after is None or draft.stack.exact_files:
+        return "its running canary ends" if before and draft.steps[-1].action != "keep" else ""
+    if before is not None and before.spec_version == after.spec_version:
+        return "its canary goes on"
+    start = "replaces the running canary" if before else "starts as a canary"
+    return f"the new version {start}, with the steps {after.steps}"
+
+
+def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:
+    """Create the service. A recreated one keeps the registry credentials of the one that it replaces."""
+    name, old = spec["Name"], replaced.requested if replaced else None
+    if old and not auth:  # a deployer's stay with their repository, as in an update
+        images = (view.task_template.container.image for view in (old.view, service_view(compact_json(spec))))
+        auth = (
+            old.auth
+            if restricted(draft.stack.user) is None or len(set(map(repository_of, images))) == 1
+            else ""
+        )
+    command = c.CreateService(id=draft.derive_id("service", name), spec=compact_json(spec), auth=auth)
+    draft.admit("service", name, "create", command)
+    if old is None or replaced is None:
+        return
+    new = draft.state.services[command.id]
+    try:
+        departures.check(draft.state, replaced, new)
+    except ClusterError as error:
+        raise StackError("service", name, error) from None
+    draft.amend(differences=tuple(differences(old.view, new.view)))
+    before, after = ([port.published_port for port in service.ports] for service in (old, new))
+    if before != after and old.view.ports == new.view.ports:
+        draft.amend(differences=(Difference("Endpoint.Ports", before, after),))
+    if not mode_of(new).rolling and new.runs is None:
+        draft.amend(notes=("the job runs again",))
+
+
+def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placement: Placement | None) -> None:
+    desired, before = service_view(compact_json(spec)), draft.state
+    if desired.mode.api_name != old.view.mode.api_name:
+        message = (
+            f"service mode change is not allowed ({old.view.mode.api_name} to {desired.mode.api_name}): "
+            "deploy with --recreate, which stops the service and creates it again"
+        )
+        raise StackError("service", old.name, Unimplemented(message))
+    spec.setdefault("TaskTemplate", {})["ForceUpdate"] = old.view.task_template.force_update
+    if policy_of(old.view) and policy_of(desired):
+        spec["Mode"] = {"Replicated": {}}  # the file's count is only the initial one
+    if any(port.host_ip for port in old.view.ports):  # a port without HostIP would otherwise keep its old one
+        for port in spec.get("EndpointSpec", {}).get("Ports", ()):
+            port.setdefault("HostIP", "")
+    if before.users.rows and restricted(draft.stack.user) is None and not draft.stack.exact_files:
+        from swarmpy.plan.access.specs import NET_RAW, keeps_net_raw_dropped
+
+        if keeps_net_raw_dropped(before, old, desired):
+            dropped = sorted([*desired.task_template.container.capability_drop, NET_RAW])
+            spec["TaskTemplate"].setdefault("ContainerSpec", {})["CapabilityDrop"] = dropped
+    command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
+    draft.admit("service", desired.name, "update", command)
+    changed, runs_once = draft.steps[-1].differences, not mode_of(old).rolling and old.runs is None
+    if reason := _reason_to_update(draft, old, auth, runs_once=runs_once):
+        draft.amend(notes=(reason,))
+    elif not changed or (runs_once and placement and _only_follow_sources(changed, placement)):
+        draft.state = before
+        draft.steps.pop()
+        draft.add(Step("service", old.name, "keep", old.id))
+        if runs_once and (paths := _project_sources(draft, desired)):
+            note = (
+                f"the job does not run again, even if {' or '.join(paths)} has changed: "
+                f"'swarmpy service update --force {old.name}' runs it, also before a deployment"
+            )
+            draft.amend(notes=(note,))
+
+
+def _project_sources(draft: Draft, spec: ServiceSpec) -> list[str]:
+    """Return the paths of the project that the service binds. Their content is not part of its spec."""
+    binds = {mount.source: draft.stack.binds.get(mount.source) for mount in checked_mounts(spec)}
+    return [source for source, bind in binds.items() if bind and bind.project_path and bind.has_content]
+
+
+def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool) -> str:
+    """Return what an update does even if the spec is unchanged, or ""."""
+    if auth not in ("", old.auth):
+        return "its registry credentials are replaced"
+    if old.update is not None and old.update.state in update.PAUSED_STATES and not old.update.by_user:
+        if draft.state.services[old.id].update == old.update:
+            return (
+                "its update stays paused, because this version has only answered with errors: "
+                f"'swarmpy service update --force {old.name}' tries it again"
+            )
+        return "its paused update is resumed"
+    if runs_once and has_exhausted_restarts(draft.state, old):
+        return "the job has failed, and runs again"
+    return ""
+
+
+def _only_follow_sources(changed: tuple[Difference, ...], placement: Placement) -> bool:
+    """Return whether only the constraints for bind sources change, which is no reason to repeat a job."""
+    return [item.path for item in changed] == [_CONSTRAINTS] and all(
+        is_node_constraint(text) and text not in placement.own_constraints
+        for text in {*changed[0].old} ^ {*changed[0].new}
+    )
+
+
+def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator[str]:
+    """Yield how the service differs from the file although its step is done."""
+    latest = service.requested
+    for port, wanted in zip(latest.view.ports, desired.ports, strict=False):
+        if port.source != wanted.source:
+            yield (
+                f"port {port.target_port} keeps source={port.source}, which the file cannot set: change it "
+                "with 'swarmpy service update'"
+            )
+    yield from definition_conflicts(draft.state, latest)
+    if draft.steps[-1].action == "keep" and latest is not service and service.held:
+        yield f"its update waits for its dependencies: see 'swarmpy explain {service.name}'"
+
+
+def _check_references(draft: Draft, spec: ServiceSpec) -> None:
+    """Reject a missing network, and a pushed image that is gone: an update would take its ID for a digest."""
+    state, container = draft.state, spec.task_template.container
+    if (image_id := pushed_id(container)) and image_id not in state.images:
+        message = (
+            f"image {container.image} was pruned or pushed to another cluster: deploy with --build, or "
+            "push that image with 'swarmpy image push' (the report.txt of an import has the commands), "
+            f"or remove the label {IMAGE_LABEL} if it is in a registry"
+        )
+        raise StackError("service", spec.name, NotFound(message))
+    for network in spec.task_template.networks:
+        known = network.target in SERVICE_PREDEFINED or network.target in state.networks
+        if not known and state.network_named(network.target) is None:
+            command = f"swarmpy network create -d overlay {network.target}"
+            message = f"network {network.target} not found; create it with '{command}'"
+            raise StackError("service", spec.name, NotFound(message))
+
+
+def _resolve_files(draft: Draft, service: str, spec: dict[str, Any]) -> None:
+    container = spec.get("TaskTemplate", {}).get("ContainerSpec", {})
+    for prefix in ("Secret", "Config"):
+        for reference in container.get(f"{prefix}s", ()):
+            kind, name = prefix.lower(), reference.get(f"{prefix}Name", "")
+            if (found := draft.state.named(REGISTRY[kind], name)) is None:
+                message = f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'"
+                raise StackError("service", service, NotFound(message))
+            reference[f"{prefix}ID"] = found.id

@@ -1,0 +1,55 @@
+"""Admission of releases, which are made of other commands, and the record of commands outside a release."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.releases import execution, recording
+from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.users.plan.admission import calling_user
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.plan import levels
+from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Compound, Declaration, Permission
+from swarmpy.state.changes import Change
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _start(now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None) -> Admitted:
+    user = calling_user(state, caller)
+    author = recording.author_of(state, caller)
+    release = replace(command.release, author=author, user_id=user.id if user else "")
+    ledger = Ledger(now, state)
+    execution.start(ledger, release, command.follows)
+    return ledger.changes, c.Result(id=release.id)
+
+
+def _advance(now: int, state: ClusterState, command: c.AdvanceRelease, _caller: Caller | None) -> Admitted:
+    ledger = Ledger(now, state)
+    if (found := state.releases.get(command.id)) is not None and found.state == "running":
+        execution.advance(ledger, found)
+    return ledger.changes, c.Result(id=command.id)
+
+
+def with_record(
+    now: int, state: ClusterState, command: c.AnyCommand, changes: list[Change], caller: Caller | None
+) -> list[Change]:
+    """Return the changes of a command that is no step of a release, with those that record it as one.
+
+    Commands are recorded only once the cluster uses the feature level of releases, so that an ordinary update
+    never rules out a downgrade.
+    """
+    if not isinstance(command, recording.RECORDED) or not levels.is_in_use(state, levels.RELEASES):
+        return changes
+    ledger = Ledger(now, state)
+    if isinstance(command, c.RemoveService):
+        recording.cancel_steps(ledger, state.services[command.service])
+    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)]
+
+
+COMMANDS = (
+    Declaration(
+        c.StartRelease, Compound(_start), Permission.OWN_STACK, feature=levels.RELEASES, audit=ROUTINE
+    ),
+    Declaration(c.AdvanceRelease, Compound(_advance), audit=ROUTINE),
+)

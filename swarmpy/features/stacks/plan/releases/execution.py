@@ -1,0 +1,158 @@
+"""Carrying a release out: applying its steps, recording its outcome, and the rollback of an atomic one.
+
+Steps are applied in the Raft log entry that records them as done, so a new leader continues exactly where the
+last one stopped. Most releases fit in the entry that starts them.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.deploy import StackError
+from swarmpy.features.stacks.plan.releases import history, outcome, rollback, steps
+from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.stacks.plan.releases.steps import StoredStep
+from swarmpy.features.users.plan.admission import calling_user
+from swarmpy.model import codec
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
+from swarmpy.model.lifecycle import TaskState, holds_resources
+from swarmpy.model.objects import Release, Service, User
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.admission import admit
+from swarmpy.plan.dependencies.release import without_hold
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_STEPS, MAX_STEP_BYTES = 64, 300_000
+"""Limits for the steps in one Raft log entry. Admitting them blocks the leader."""
+STOP_MARGIN = 60 * SECOND
+"""How long a removed service's tasks may take to stop, beyond their grace period."""
+
+
+def check_idle(state: ClusterState, stack: str) -> None:
+    """Raise FailedPrecondition if the stack's latest release has steps left."""
+    if (last := history.latest(state, stack)) is not None and last.steps:
+        raise FailedPrecondition(
+            f"release {last.number} of stack {stack} is still being applied: try again when it is done"
+        )
+
+
+def start(ledger: Ledger, release: Release, follows: int | None = None) -> None:
+    """Number a release and apply its first steps. Raises ClusterError if one of those is rejected."""
+    check_idle(ledger.state, release.stack)
+    number = ledger.close_latest(release.stack)
+    if follows not in (None, number):
+        raise FailedPrecondition(
+            f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
+        )
+    _apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), at_least=0)
+
+
+def advance(ledger: Ledger, release: Release) -> None:
+    """Do what is due for a running release, if anything."""
+    if release.steps:
+        attempt = Ledger(ledger.now, ledger.state)
+        try:
+            _apply_steps(attempt, release, at_least=1)
+        except ClusterError as error:
+            _fail(ledger, release, outcome.Verdict("failed", error.message))
+        else:
+            ledger.apply(attempt.changes)
+    elif (verdict := outcome.judge(ledger.now, ledger.state, release)).state == "failed":
+        _fail(ledger, release, verdict)
+    elif verdict.state == "succeeded":
+        ledger.end(release, verdict)
+
+
+def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
+    """Apply as many steps as can be applied now. Raises ClusterError."""
+    remaining, changed, done, size = steps.decode(release.steps), set(release.changed), 0, 0
+    user = _user_of(ledger.state, release)
+    for step in remaining[:MAX_STEPS]:
+        try:
+            changes = _admit_step(ledger.now, ledger.state, step, ledger.now - release.applied_at, user)
+        except ClusterError as error:
+            raise type(error)(f"{step.subject}: {error.message}") from None
+        if changes is None or (
+            (size := size + len(codec.encode(changes))) > MAX_STEP_BYTES and done >= at_least
+        ):
+            break
+        ledger.apply(changes)
+        done += 1
+        if step.subject.startswith("service "):
+            changed.add(step.subject.removeprefix("service "))
+    if done:
+        release = replace(release, steps=steps.encode(remaining[done:]), changed=tuple(sorted(changed)))
+        release = replace(release, applied=release.applied + done, applied_at=ledger.now)
+    if not release.steps:
+        ledger.store_specs(release, ledger.stack_specs(release.stack))
+    elif done or release.id not in ledger.state.releases:
+        ledger.put(release)
+
+
+def _user_of(state: ClusterState, release: Release) -> User | None:
+    """Return the user on whose behalf the steps are applied. Raises PermissionDenied if it is gone."""
+    return calling_user(state, Caller(user_id=release.user_id, user=release.author))
+
+
+def _admit_step(
+    now: int, state: ClusterState, step: StoredStep, waited: int, user: User | None
+) -> list[Change] | None:
+    """Return the step's changes, or None if it has to wait. Raises ClusterError."""
+    for task in (task for key in step.after for task in state.tasks_of(key)):
+        if holds_resources(task.status.state) or task.desired <= TaskState.RUNNING:
+            if waited > (task.view.container.stop_grace_period or 0) + STOP_MARGIN:
+                raise Unavailable(
+                    f"service {task.service_name} was removed, but its task on node "
+                    f"{node_name(state, task.node_id)} has not stopped: make sure that it has before you "
+                    "deploy again"
+                )
+            return None
+    command = step.command
+    if isinstance(command, c.UpdateService) and (service := state.services.get(command.service)):
+        command = replace(command, version=service.version)  # it changes during a rollout
+    try:
+        changes, _ = admit(now, state, command, {}, user)
+    except InvalidArgument:  # a removed network keeps its subnet until its last tasks have stopped
+        held = isinstance(command, c.CreateNetwork) and any(item.view.removed for item in state.networks)
+        if held and waited <= STOP_MARGIN:
+            return None
+        raise
+    last = changes[-1] if changes else None
+    if step.ignores_dependencies and isinstance(last, Put) and isinstance(last.item, Service):
+        draft = state.with_changes(changes, at=now)
+        changes[-1] = Put(without_hold(now, draft, draft.services[last.item.id]), last.cause)
+    return changes
+
+
+def _fail(ledger: Ledger, release: Release, verdict: outcome.Verdict) -> None:
+    """Record the failure and, for an atomic release, start the rollback."""
+    failed = ledger.end(release, verdict)
+    if not release.atomic:
+        return
+    attempt = Ledger(ledger.now, ledger.state)
+    try:
+        target = rollback.choose_target(ledger.state, failed, None)
+        key = ledger.new_id(release.stack, release.number + 1)
+        user = _user_of(ledger.state, release)
+        planned = steps.from_plan(rollback.plan(ledger.now, ledger.state, target, key, user=user))
+        undo = Release(
+            id=key,
+            stack=release.stack,
+            source="rollback",
+            author=release.author,
+            user_id=release.user_id,
+            message=f"release {release.number} failed",
+            commit=target.commit,
+            dirty=target.dirty,
+            restores=target.number,
+            steps=steps.encode(planned),
+        )
+        start(attempt, undo)
+    except (ClusterError, StackError) as error:
+        ledger.put(replace(failed, reason=f"{failed.reason}; it was not rolled back: {error}"))
+    else:
+        ledger.apply(attempt.changes)

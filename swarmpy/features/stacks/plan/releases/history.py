@@ -1,0 +1,121 @@
+"""Queries on the release history, and which releases are kept."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from swarmpy.model.errors import InvalidArgument, NotFound
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import releases as label
+from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.plan.volumes.mounts import STACK_LABEL
+from swarmpy.state.changes import Delete
+from swarmpy.state.cluster_state import ClusterState
+
+
+def stack_of(service: Service) -> str:
+    """Return the name of the service's stack, or ""."""
+    return service.requested.view.labels.get(STACK_LABEL, "")
+
+
+def releases_of(state: ClusterState, stack: str) -> list[Release]:
+    """Return a stack's releases, oldest first."""
+    return sorted(state.indexes["release", "stack"].get(stack, {}).values(), key=lambda item: item.number)
+
+
+def latest(state: ClusterState, stack: str) -> Release | None:
+    """Return a stack's current release."""
+    return next(reversed(releases_of(state, stack)), None)
+
+
+def running(state: ClusterState) -> list[Release]:
+    """Return the releases that have not ended, sorted by ID. A stack has at most one."""
+    return sorted(state.indexes["release", "running"].get("", {}).values(), key=lambda item: item.id)
+
+
+def numbered(state: ClusterState, stack: str, number: int) -> Release:
+    """Return a release by its number. Raises NotFound."""
+    for release in releases_of(state, stack):
+        if release.number == number:
+            return release
+    raise NotFound(f"stack {stack} has no release {number}: see 'swarmpy stack history {stack}'")
+
+
+def specs_of(state: ClusterState, release: Release, kind: str = "service") -> dict[str, ReleaseSpec]:
+    """Return the specs of a release's services or networks, by name."""
+    kept = (state.release_specs[key] for key in release.specs)
+    return {spec.name: spec for spec in kept if spec.kind == kind}
+
+
+def versions_of(state: ClusterState, stack: str, service: str) -> list[tuple[Release, ReleaseSpec]]:
+    """Return each release of the stack that has the service, oldest first, with the service's spec."""
+    kept = state.indexes["release-spec", "object"].get(f"service/{service}", {}).values()
+    return [(item, spec) for item in releases_of(state, stack) for spec in kept if spec.id in item.specs]
+
+
+def last_successful(state: ClusterState, stack: str, before: int) -> Release | None:
+    """Return the last release before the number `before` that succeeded and has services to return to."""
+    earlier = (item for item in reversed(releases_of(state, stack)) if item.number < before)
+    return next((item for item in earlier if item.state == "succeeded" and specs_of(state, item)), None)
+
+
+def last_deployment(state: ClusterState, stack: str) -> Release | None:
+    """Return the stack's last release that `stack deploy` made."""
+    return next((item for item in reversed(releases_of(state, stack)) if item.source == "deploy"), None)
+
+
+def variables_in_use(state: ClusterState, stack: str) -> tuple[str, ...] | None:
+    """Return the variables of the deployment that the stack's specs go back to, or None if unknown."""
+    limit = None
+    for item in reversed(releases_of(state, stack)):
+        if limit is not None and item.number > limit:
+            continue
+        if item.source == "deploy":
+            return item.variables
+        limit = item.restores or limit
+    return None
+
+
+def keeps_file(state: ClusterState, file_id: str) -> bool:
+    """Return whether a release uses this revision of a secret or config."""
+    return file_id in state.indexes["release-spec", "file"]
+
+
+def last_using(state: ClusterState, kind: str, name: str) -> int:
+    """Return the number of the last release that uses a secret or config, or 0."""
+    index = state.indexes["release-spec", "file"]
+    revisions = state.revisions(REGISTRY[kind], name)
+    specs = [spec for revision in revisions for spec in index.get(revision.id, {}).values()]
+    users = (item for spec in specs for item in releases_of(state, spec.stack) if spec.id in item.specs)
+    return max((item.number for item in users), default=0)
+
+
+def check_limit(labels: Mapping[str, str]) -> bool:
+    """Return whether a cluster spec's labels set the history limit. Raises InvalidArgument."""
+    try:
+        return label.LABEL in labels and label.parse_limit(labels[label.LABEL]) > 0
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+
+
+def _limit(state: ClusterState) -> int:
+    with suppress(ValueError):  # an older leader stores any value
+        return label.parse_limit(state.cluster.view.labels.get(label.LABEL, "") if state.cluster else "")
+    return label.DEFAULT_LIMIT
+
+
+def expired(state: ClusterState, stack: str) -> list[Release]:
+    """Return the releases beyond the limit. The one that a rollback would return to always stays."""
+    releases = releases_of(state, stack)
+    target = last_successful(state, stack, releases[-1].number)
+    return [item for item in releases[: -_limit(state)] if item is not target]
+
+
+def drop(state: ClusterState, stack: str, dropped: list[Release], unused: set[str]) -> Iterator[Delete]:
+    """Delete releases, and those of their specs and of `unused` that no other release has."""
+    gone = {item.id for item in dropped}
+    needed = {key for item in releases_of(state, stack) if item.id not in gone for key in item.specs}
+    yield from (Delete("release", key, "release expired") for key in sorted(gone))
+    for key in sorted(unused.union(*(item.specs for item in dropped)) - needed):
+        yield Delete("release-spec", key, "release expired")

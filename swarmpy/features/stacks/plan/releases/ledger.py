@@ -1,0 +1,88 @@
+"""Writing a stack's history: beginning and ending releases, and storing their specs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.deploy.model import owned
+from swarmpy.features.stacks.plan.releases import history, outcome, specs
+from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
+from swarmpy.model.ids import derive_id
+from swarmpy.model.kinds import NETWORK
+from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_REASON_LENGTH = 500
+
+
+class Ledger:
+    """Collects `changes`, and keeps `state` as it is after them."""
+
+    def __init__(self, now: int, state: ClusterState) -> None:
+        self.now, self.state = now, state
+        self.changes: list[Change] = []
+
+    def apply(self, changes: Iterable[Change]) -> None:
+        """Add changes."""
+        if added := list(changes):
+            self.changes += added
+            self.state = self.state.with_changes(added, at=self.now)
+
+    def put(self, release: Release) -> Release:
+        """Store a release, and return it."""
+        self.apply([Put(release, f"release {release.number} {release.state}")])
+        return release
+
+    def new_id(self, stack: str, number: int) -> str:
+        """Return the ID for a release that no client has named."""
+        return derive_id(str(self.state.version), stack, str(number))
+
+    def close_latest(self, stack: str) -> int:
+        """End the current release before the stack changes, and return its number, or 0.
+
+        A stack without history is recorded as it is. A failed release whose services have recovered since
+        counts as successful.
+        """
+        if (last := history.latest(self.state, stack)) is None:
+            if not (found := self.stack_specs(stack)):
+                return 0
+            first = Release(id=self.new_id(stack, 1), stack=stack, number=1, source="existing")
+            last = self.store_specs(replace(first, applied_at=self.now), found)
+        if last.state == "running" or (last.state == "failed" and last.specs):
+            verdict = outcome.judge(self.now, self.state, last)
+            if verdict.state == "running" and last.state == "running":
+                reason = "the stack changed again before it had converged"
+                self.put(replace(last, state="superseded", reason=reason, ended_at=self.now))
+            elif verdict.state == "succeeded" or last.state == "running":
+                self.end(last, verdict)
+        return last.number
+
+    def end(self, release: Release, verdict: outcome.Verdict) -> Release:
+        """Record how a release ended."""
+        reason = verdict.text[:MAX_REASON_LENGTH]
+        ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
+        return self.put(replace(ended, steps=b"", ended_at=self.now))
+
+    def stack_specs(self, stack: str) -> list[ReleaseSpec]:
+        """Return the present specs of the stack's services, and of its networks if it has services."""
+        found = [
+            specs.of_service(self.state, one) for one in self.state.services if history.stack_of(one) == stack
+        ]
+        networks = owned(self.state, NETWORK, stack) if found else []
+        return found + [specs.of_network(stack, item) for item in networks]
+
+    def store_specs(self, release: Release, found: list[ReleaseSpec]) -> Release:
+        """Store the release with these specs, and delete what is no longer kept."""
+        if sum(len(spec.data) + len(spec.auth) for spec in found) > MAX_BYTES:
+            found = []
+        known = self.state.release_specs
+        self.apply(
+            Put(spec, "release") for spec in found if spec.id not in known or known[spec.id].auth != spec.auth
+        )
+        stored = self.put(replace(release, specs=tuple(sorted(spec.id for spec in found))))
+        expired = history.expired(self.state, release.stack)
+        self.apply(history.drop(self.state, release.stack, expired, set(release.specs)))
+        return stored

@@ -1,0 +1,109 @@
+"""Whether a release has succeeded or failed, judged by the tasks of the stack's services."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from swarmpy.features.stacks.plan.releases import history, specs
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.canary import notes as canary_notes
+from swarmpy.plan.dependencies.release import hold_status
+from swarmpy.plan.diagnostics.failures import Failing, find_failing
+from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.state.cluster_state import ClusterState
+
+MIN_FAILURES, MIN_FAILING = 3, 30 * SECOND
+"""A service has failed once its tasks have failed this often, the last time this long after the release."""
+PENDING_TIMEOUT = 60 * SECOND
+"""How long a task may remain unschedulable."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The state of one service or of a whole release, and a phrase about it."""
+
+    state: Literal["running", "succeeded", "failed"]
+    text: str = ""
+    failed: tuple[str, ...] = ()
+    """For a release, the services that have failed."""
+
+
+def judge(now: int, state: ClusterState, release: Release) -> Verdict:
+    """Return the state of a stack's latest release."""
+    verdicts = judge_services(now, state, release)
+    if failed := tuple(name for name, one in verdicts.items() if one.state == "failed"):
+        return Verdict("failed", f"service {failed[0]}: {verdicts[failed[0]].text}", failed)
+    done = not release.steps and all(one.state == "succeeded" for one in verdicts.values())
+    return Verdict("succeeded" if done else "running")
+
+
+def judge_services(now: int, state: ClusterState, release: Release) -> dict[str, Verdict]:
+    """Return the state of each service, by name. Unchanged services count too, or a later change would make
+    a broken stack a rollback's target. Jobs that the release did not start do not.
+    """
+    kept, verdicts = history.specs_of(state, release), {}
+    for name in sorted({*kept, *release.changed}):
+        service = state.service_named(name)
+        if service and service.runs is None and (name in release.changed or not service.view.is_job):
+            verdicts[name] = _judge_service(now, state, release, service, kept.get(name))
+    return verdicts
+
+
+def _judge_service(
+    now: int, state: ClusterState, release: Release, service: Service, kept: ReleaseSpec | None
+) -> Verdict:
+    elapsed, update = now - release.applied_at, service.update
+    if wait := hold_status(now, state, service):
+        hopeless = wait.state == "blocked" or (wait.state == "stalled" and elapsed >= PENDING_TIMEOUT)
+        return Verdict("failed" if hopeless else "running", wait.reason)
+    if (canary := service.canary) is not None and canary.active:
+        return Verdict("running", canary_notes.summary(service, canary))
+    if canary and canary.state == "aborted" and kept and kept.id != specs.of_service(state, service).id:
+        return Verdict("failed", canary_notes.summary(service, canary))
+    if update is not None and update.by_user:
+        return Verdict("running", update.message)
+    phase = update.state if update else ""
+    counts = progress.compute_progress(state, service)
+    failing = find_failing(now, state, service, service_slots(state, service))
+    undone = phase.startswith("rollback") and kept and kept.id != specs.of_service(state, service).id
+    stuck = phase.endswith("paused") and (service.name in release.changed or not counts.converged)
+    if update and (undone or stuck):
+        return Verdict("failed", update.message + (f"; {failing.cause}" if failing else ""))
+    if problem := _problem(now, state, service, failing, elapsed):
+        return Verdict("failed", problem)
+    if service.view.is_job:
+        text = f"{counts.completed}/{counts.total} completed"
+        return Verdict("succeeded" if counts.converged else "running", text)
+    text, finished = (
+        f"{counts.current}/{counts.total} up to date",
+        progress.count_finished_slots(state, service),
+    )
+    converged = counts.converged or (finished and counts.current + finished == counts.total)
+    if not converged or phase == "updating" or (failing and failing.looping):
+        return Verdict("running", text + (f", {failing.summary}" if failing else ""))
+    started = (task.state_since for task in state.tasks_of(service.id) if task.desired == TaskState.RUNNING)
+    monitored = failing or (service.name in release.changed and not phase.endswith("completed"))
+    if monitored and counts.current and now - max(started) < service.view.update.monitor:
+        return Verdict("running", f"{text}, verifying")
+    return Verdict("succeeded", text)
+
+
+def _problem(now: int, state: ClusterState, service: Service, failing: Failing | None, elapsed: int) -> str:
+    """Return why waiting for the service is no use, or ""."""
+    if progress.has_exhausted_restarts(state, service):
+        cause = failing.summary if failing else "a task ended"
+        return f"{cause}, and its restart policy allows no further attempt"
+    live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
+    often = failing and ((failing.looping and failing.count >= MIN_FAILURES) or not failing.exact)
+    restarted_late = any(task.created_at >= now - elapsed + MIN_FAILING for task in live)
+    if failing and often and restarted_late:
+        return f"its tasks keep failing: {failing.summary}"
+    for task in live:
+        waited = min(elapsed, now - task.created_at)
+        if task.status.state == TaskState.PENDING and task.status.err and waited >= PENDING_TIMEOUT:
+            return task.status.err
+    return ""

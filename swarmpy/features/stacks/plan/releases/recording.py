@@ -1,0 +1,108 @@
+"""Records the changes that ordinary requests make to a stack's services as releases."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.releases import history, outcome, specs
+from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.model.objects import Release, Service
+from swarmpy.model.specs import SECOND
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
+"""Autoscaling, restarts and runs of a job are not among them."""
+GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
+"""One process's changes to different services form one release if they follow each other this closely.
+`docker stack deploy` sends a request for each service. A process in another PID namespace is unknown.
+"""
+
+
+def author_of(state: ClusterState, caller: Caller | None) -> str:
+    """Return the name of a cluster's user, USER@NODE for a local one, or "" if the caller is unknown."""
+    if caller is not None and caller.user_id:
+        return caller.user
+    if caller is None or caller.uid is None:
+        return ""
+    task, node = state.tasks.get(caller.task), state.nodes.get(caller.node)
+    user = f"service {task.service_name}" if task else caller.login or caller.user or f"uid {caller.uid}"
+    return f"{user}@{node.hostname}" if node else user
+
+
+def record(now: int, state: ClusterState, changes: list[Change], caller: Caller | None) -> list[Change]:
+    """Return a command's changes, with those to the history of each stack that it affects.
+
+    A stack ends with its last service, and so does its history.
+    """
+    if not (changed := _changed_services(state, changes)):
+        return changes
+    ledger = Ledger(now, state)
+    opened = {stack: _open(ledger, stack, names, caller) for stack, names in sorted(changed.items())}
+    ledger.apply(changes)
+    for stack, release in opened.items():
+        if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
+            ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
+        elif release is not None:
+            _store(ledger, release, changed[stack])
+    return ledger.changes
+
+
+def _changed_services(before: ClusterState, changes: list[Change]) -> dict[str, set[str]]:
+    """Return, by stack, the names of the services whose spec changes."""
+    changed: dict[str, set[str]] = {}
+    for change in (change for change in changes if change.key[0] == "service"):
+        old = before.services.get(change.key[1])
+        new = change.item if isinstance(change, Put) and isinstance(change.item, Service) else None
+        members = [item for item in (old, new) if item and history.stack_of(item)]
+        if members and (old is None or new is None or _differs(before, old, new)):
+            for item in members:
+                changed.setdefault(history.stack_of(item), set()).add(item.name)
+    return changed
+
+
+def _differs(state: ClusterState, old: Service, new: Service) -> bool:
+    return specs.of_service(state, old).id != specs.of_service(state, new).id
+
+
+def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) -> Release | None:
+    """Return the release that the change belongs to, or None if one that is being applied will cover it."""
+    last = history.latest(ledger.state, stack)
+    if last is not None and last.steps:
+        return None
+    process = f"{caller.node}/{caller.uid}/{caller.pid}" if caller else ""
+    if caller and caller.user_id:
+        process = f"{caller.user_id}/{caller.address}"
+    window = GROUPING_WINDOW if caller and caller.pid else UNKNOWN_PROCESS_WINDOW
+    recent = last is not None and ledger.now - last.applied_at <= window
+    if last and recent and process and last.process == process and names.isdisjoint(last.changed):
+        return replace(last, state="running", reason="", failed=(), ended_at=0)
+    number = ledger.close_latest(stack) + 1
+    author = author_of(ledger.state, caller)
+    key = ledger.new_id(stack, number)
+    return Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
+
+
+def _store(ledger: Ledger, release: Release, names: set[str]) -> None:
+    state = ledger.state
+    if release.specs:  # encoding the whole stack again for each request would take quadratic time
+        kept = (state.release_specs[key] for key in release.specs)
+        found = [spec for spec in kept if spec.kind != "service" or spec.name not in names]
+        members = (item for name in sorted(names) if (item := state.service_named(name)))
+        found += (
+            specs.of_service(state, item) for item in members if history.stack_of(item) == release.stack
+        )
+    else:
+        found = ledger.stack_specs(release.stack)
+    changed = tuple(sorted(names.union(release.changed)))
+    ledger.store_specs(replace(release, changed=changed, applied_at=ledger.now), found)
+
+
+def cancel_steps(ledger: Ledger, service: Service) -> None:
+    """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
+    if (last := history.latest(ledger.state, history.stack_of(service))) is not None and last.steps:
+        ledger.end(
+            last, outcome.Verdict("failed", f"service {service.name} was removed while it was applied")
+        )

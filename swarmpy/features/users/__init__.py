@@ -1,0 +1,1 @@
+"""Users, their tokens and grants, and the API's TLS listener."""

@@ -1,0 +1,1 @@
+"""Admission of users and grants, and problems with their tokens."""

@@ -1,0 +1,1 @@
+"""A WireGuard mesh under the overlay networks."""

@@ -1,0 +1,1 @@
+"""API handlers for the underlay and the paths between nodes."""

@@ -1,0 +1,1 @@
+"""Admission of volume commands, and of the volumes in service specs."""

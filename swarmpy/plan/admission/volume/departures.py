@@ -1,0 +1,177 @@
+"""Changes of a spec that put a task on other storage than the volume that it has been writing to."""
+
+from __future__ import annotations
+
+import posixpath
+import shlex
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from swarmpy.features.stacks.plan.releases.history import releases_of, stack_of
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.labels.volumes import LEAVE_LABEL, NONE, parse_leave
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.specs import Mount
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.slots import SlotKey, new_task, spec_parts
+from swarmpy.plan.volumes.affinity import affinity_of
+from swarmpy.plan.volumes.kept import kept_by_service
+from swarmpy.plan.volumes.mounts import (
+    ANONYMOUS_LABEL,
+    is_from_image,
+    is_local,
+    requested_volume,
+    task_mounts,
+    user_of,
+    volume_mounts,
+)
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_SLOTS = 100
+"""Slots whose volumes are checked."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Departure:
+    """A path at which a slot's next task lacks the volume with its data."""
+
+    path: str
+    volume: str
+    names: tuple[str, ...]
+    """The names that confirm it: the volume's own and, first, the template that it comes from."""
+    successor: str
+    """What the task gets there instead, or "" if that is the container's own directory."""
+
+
+def check(
+    state: ClusterState, old: Service, new: Service, requested: Mapping[str, str] | None = None
+) -> None:
+    """Reject such a change unless a label of either spec, or among `requested`, names the volume. Raises
+    FailedPrecondition.
+    """
+    confirmed = set[str]().union(*map(_left, (old.requested.view.labels, new.view.labels, requested or {})))
+    found = [
+        item for item in _departures(state, old, new) if item.successor and confirmed.isdisjoint(item.names)
+    ]
+    if not found or _undoes_failure(state, old, new, {item.path for item in found}):
+        return
+    first, names = found[0], ",".join(sorted({item.names[0] for item in found}))
+    carry_over = (
+        ". To take the data along, first scale the service to 0 and run 'swarmpy volume export' and 'import'"
+    )
+    raise FailedPrecondition(
+        f"service {new.name} has its data at {first.path} in volume {first.volume}, and would get "
+        f"{first.successor} there instead: keep the volume, or confirm with --leave-volume "
+        f"{shlex.quote(names)} in a 'service update' (the label {LEAVE_LABEL}, under deploy.labels in a "
+        f"stack file), which deletes nothing{carry_over if first.successor.startswith('volume ') else ''}"
+    )
+
+
+def departure_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Name the volumes whose data the tasks leave, where that is admitted."""
+    found = {item.names[0]: item for item in _departures(state, old, new)} if old is not None else {}
+    for name, item in found.items():
+        yield f"the new tasks no longer have volume {name} at {item.path}: its data is kept, but not copied"
+
+
+def _left(labels: Mapping[str, str]) -> frozenset[str]:
+    with suppress(ValueError):  # an older version stored any value
+        return parse_leave(labels.get(LEAVE_LABEL, ""))
+    return frozenset()
+
+
+def _undoes_failure(state: ClusterState, old: Service, new: Service, paths: set[str]) -> bool:
+    """Return whether the change goes back to the volumes from before an update that has not succeeded."""
+    if not old.previous_spec or not _has_failed(state, old):
+        return False
+    previous = Service(id=old.id, name=old.name, spec=old.previous_spec)
+    before, after = (
+        {_path(mount): mount.source for mount in item.view.task_template.container.mounts}
+        for item in (previous, new)
+    )
+    is_same = all(before.get(path) == after.get(path) for path in paths)
+    return is_same and not any(item.successor for item in _departures(state, previous, new))
+
+
+def _has_failed(state: ClusterState, service: Service) -> bool:
+    """In a stack, an update has also failed if its release has, even through another service."""
+    if service.update is not None and service.update.state in ("updating", "paused"):
+        return True
+    releases = [item for item in releases_of(state, stack_of(service)) if item.state != "running"]
+    last = max(releases, key=lambda item: item.number, default=None)
+    if last is None or last.state != "failed":
+        return False
+    return service.update is None or last.created_at <= service.update.started_at <= last.ended_at
+
+
+def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_Departure]:
+    if affinity_of(state, new) == NONE or not (_has_volumes(old) or old.name in kept_by_service(state)):
+        return
+    tasks = [task for task in state.tasks_of(old.id) if not task.is_canary]
+    declared = {path for task in tasks for path in task.status.covered_volumes}
+    for slot in _slots(state, old, tasks):
+        before, after = (new_task(state.at, state, item, slot, origin="volume") for item in (old, new))
+        others = {_path(mount): mount for mount in after.view.container.mounts}
+        templates = {_path(mount): mount.source for mount in volume_mounts(before.template)}
+        for node_id, mount in _written(state, old, before):
+            path = _path(mount)
+            named = {_path(item): item for item in task_mounts(state, after, node_id, new)}
+            successor = _successor(mount, named.get(path), others.get(path), is_declared=path in declared)
+            is_gone = all(item.source != mount.source for item in named.values())
+            if successor or (successor is not None and is_gone and not is_from_image(mount)):
+                yield _Departure(
+                    path, mount.source, (templates.get(path, mount.source), mount.source), successor
+                )
+
+
+def _has_volumes(service: Service) -> bool:
+    return '"Mounts"' in spec_parts(service.spec)[0]
+
+
+def _slots(state: ClusterState, service: Service, tasks: list[Task]) -> list[SlotKey]:
+    if mode_of(service).per_node:
+        return [*sorted(state.nodes.rows)]
+    live = {task.slot_key for task in tasks if task.desired <= TaskState.RUNNING}
+    return [*sorted({1, *live}, key=int)[:MAX_SLOTS]]
+
+
+def _written(state: ClusterState, service: Service, task: Task) -> Iterator[tuple[str, Mount]]:
+    """Yield the task's mounts of volumes that its slot has written to, each with a node that has it."""
+    user = user_of(task)
+    nodes = {item.node_id for item in state.volumes_of(user) if user in item.users}
+    for node_id in [task.node_id] if task.node_id else [*sorted(nodes), ""]:
+        for mount in task_mounts(state, task, node_id, service):
+            copies = (item for item in state.volumes_named(mount.source) if node_id in ("", item.node_id))
+            has_data = any(not item.missing and (user in item.users or not is_local(item)) for item in copies)
+            if has_data and not mount.read_only and not _is_scratch(mount):
+                yield node_id, mount
+
+
+def _is_scratch(mount: Mount) -> bool:
+    return requested_volume(mount).options.get("type") in ("tmpfs", "ramfs")
+
+
+def _successor(old: Mount, named: Mount | None, other: Mount | None, *, is_declared: bool) -> str | None:
+    """Describe what takes the place of a volume. Return None if it stays, or is declared disposable, and ""
+    if nothing does.
+    """
+    if named is not None and named.source != old.source:
+        return f"volume {named.source}"
+    if named is not None:
+        return None if _subpath(named) == _subpath(old) else "another subpath of it"
+    if other is None:
+        return "the empty volume that its image declares" if is_declared and not is_from_image(old) else ""
+    if other.type == "tmpfs":
+        is_unnamed = is_from_image(old) or ANONYMOUS_LABEL in requested_volume(old).labels
+        return None if is_unnamed else "a tmpfs"
+    return f"the directory {other.source}" if other.type == "bind" else "a new volume for each task"
+
+
+def _path(mount: Mount) -> str:
+    return posixpath.normpath(mount.target)
+
+
+def _subpath(mount: Mount) -> str:
+    return posixpath.normpath(mount.volume_options.subpath if mount.volume_options else "")

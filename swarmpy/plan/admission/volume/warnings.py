@@ -1,0 +1,265 @@
+"""Warnings for services whose named volumes may not hold the data that the user expects.
+
+Driver options can contain passwords, so no warning shows their values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, count, islice
+
+from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
+from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
+from swarmpy.plan.volumes import affinity, anonymous
+from swarmpy.plan.volumes.copies import start_elsewhere
+from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
+from swarmpy.plan.volumes.mounts import (
+    NamedVolume,
+    is_local,
+    node_name,
+    requested_volume,
+    task_volumes,
+    user_of,
+    volume_mounts,
+)
+from swarmpy.plan.volumes.notes import obstacle_to_moving
+from swarmpy.plan.volumes.sharing import is_same_program
+from swarmpy.plan.volumes.waits import MAX_LISTED, for_reunion, listed, located
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_SLOTS = 100
+"""Slots whose volumes are checked."""
+
+
+def volume_warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Return the warnings about a service's named volumes."""
+    if not any(service and service.view.task_template.container.mounts for service in (old, new)):
+        return []
+    return [
+        *_anonymous(state, old, new),
+        *_twins(state, old, new),
+        *_unpinned(state, old, new),
+        *islice(_parted_from_data(state, new), MAX_LISTED),
+        *_shared_in_update(state, old, new),
+        *_conflicts(state, old, new),
+    ]
+
+
+def definition_conflicts(state: ClusterState, service: Service) -> list[str]:
+    """Return the warnings about volumes that differ from a stored service's definition of them."""
+    return list(_conflicts(state, service, service)) if _requested(service) else []
+
+
+def _requested(service: Service | None) -> list[NamedVolume]:
+    mounts = volume_mounts(spec_parts(service.spec)[0]) if service is not None else ()
+    return [requested_volume(mount) for mount in mounts]
+
+
+def _local_names(service: Service | None) -> list[str]:
+    return sorted({volume.name for volume in _requested(service) if is_local(volume)})
+
+
+def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Name the flag once, when a single replica that could move gets its first local volume."""
+    names, mode = _local_names(new), mode_of(new)
+    if not names or _local_names(old) or not mode.rolling or mode.replicas(new) != 1:
+        return
+    if LABEL in new.view.labels or affinity.affinity_of(state, new) != PREFERRED:
+        return
+    expressions = new.view.task_template.placement.constraints
+    if not expressions or sum(constraints.node_matches(expressions, node) for node in state.nodes) > 1:
+        yield (
+            f"volume {', '.join(names)} is local to a node: if that node is down or drained, the task starts "
+            "elsewhere, on an empty volume or an older copy; to make it wait, use --volume-affinity auto "
+            f"(label {LABEL})"
+        )
+
+
+def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
+    """Warn about the slots that get a new task which the node with their data cannot take."""
+    mode, strength = mode_of(new), affinity.affinity_of(state, new)
+    if mode.per_node or strength == NONE:
+        return
+    wanted = (mode.replicas(new) or 0) if mode.rolling else 1
+    own = state.tasks_of(new.id) if mode.rolling and wanted else []
+    live = {task.slot: task for task in own if task.desired <= TaskState.RUNNING}
+    replaced = [slot for slot, task in live.items() if is_dirty(new, task, state.nodes.get(task.node_id))]
+    added = islice((slot for slot in count(1) if slot not in live), max(0, wanted - len(live)))
+    for slot in islice(chain(sorted(replaced), added), MAX_SLOTS):
+        task = _sample(state, new, slot)
+        home = find_home(state, task, new)
+        pinned = is_pinned(state, new, task)
+        if home is not None and home.elsewhere and pinned:
+            where, other = (
+                located(state, (item.name for item in home.volumes), home.node_id),
+                home.elsewhere[0],
+            )
+            wait = for_reunion(state, where, home.node_id, other.name, other.node_id)
+            yield f"{user_of(task).name} will be {wait.reason}"
+        if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):
+            continue
+        names = sorted(volume.name for volume in home.volumes)
+        planned = state.with_changes([Put(new)])
+        node = state.nodes.get(home.node_id)
+        if node is not None and obstacle_to_moving(planned, names[0], node) == "":
+            yield f"volume {listed(names)} moves with {user_of(task).name}: node {node.hostname} {obstacle}"
+            continue
+        beside_old = obstacle == NO_ROOM and slot in live and new.update_order == "start-first"
+        outcome = (
+            "waits until it can run there"
+            if pinned or beside_old
+            else start_elsewhere(state, user_of(task), names, home.node_id)
+        )
+        yield (
+            f"volume {', '.join(names)} stays on node "
+            f"{node_name(state, home.node_id)}, which {obstacle}: {user_of(task).name} {outcome}"
+        )
+
+
+def _overlaps(service: Service | None) -> bool:
+    configs = (service.view.update_config, service.view.rollback_config) if service is not None else ()
+    return any(config is not None and config.order == "start-first" for config in configs)
+
+
+def _shared_in_update(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    writable = (mount for mount in volume_mounts(spec_parts(new.spec)[0]) if not mount.read_only)
+    names = sorted(
+        {mount.source for mount in writable if is_local(requested_volume(mount))} - new.shared_names
+    )
+    unchanged = old is not None and _overlaps(old) and old.spec_version == new.spec_version
+    same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != NONE
+    if not _overlaps(new) or unchanged:
+        return
+    if exclusive := affinity.exclusive_volumes(
+        state, new, _sample(state, new, "any" if mode_of(new).per_node else 1)
+    ):
+        yield (
+            f"the old task stops before the new one starts, despite start-first, because only one may write "
+            f"to volume {listed(exclusive)}: if the application can share its files, set --volume-affinity "
+            "shared"
+        )
+    elif names and same_node:
+        yield (
+            f"with start-first, the old and the new task use volume {', '.join(names)} at the same time: use "
+            "stop-first unless the application can share its files"
+        )
+
+
+def _replaced_tasks(state: ClusterState, new: Service) -> list[Task]:
+    live = (task for task in state.tasks_of(new.id) if task.desired <= TaskState.RUNNING and task.node_id)
+    return [task for task in live if is_dirty(new, task, state.nodes.get(task.node_id))]
+
+
+def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Say once that anonymous volumes are kept, or before each update that they are not."""
+    if new.view.is_job or affinity.affinity_of(state, new) == NONE:
+        return
+    mounts = (mount for task in _replaced_tasks(state, new) for mount in task.view.container.mounts)
+    if lost := {mount.target for mount in mounts if anonymous.holds_data(mount)}:
+        yield (
+            f"the data in the anonymous volume at {listed(lost)} is lost when its task is replaced: to keep "
+            "data across updates, name the volume or use --volume-affinity auto"
+        )
+    before = {mount.target for mount in old.view.task_template.container.mounts} if old else set()
+    added = {
+        item.target for item in filter(anonymous.holds_data, new.view.task_template.container.mounts)
+    } - before
+    if added and affinity.is_automatic(state, new):
+        yield (
+            f"each replica gets an anonymous volume at {listed(added)}, which is kept under the name of this "
+            "service and ties it to its node: for scratch space, use a tmpfs or --volume-affinity none"
+        )
+
+
+def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    task = _sample(state, new, 1)
+    for name in sorted(affinity.exclusive_volumes(state, new, task)) if old is None else ():
+        for other, _ in affinity.sharers(state.services).get(name, ()):
+            placed = {item.node_id for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING}
+            meets = mode_of(other).replicas(other) and any(allows(state, task, key) for key in placed or [""])
+            if meets and is_same_program(task, _sample(state, other, 1)):
+                yield (
+                    f"service {other.name} runs the same program on volume {name}, so only one of the two "
+                    "starts: remove one, or set --volume-affinity shared on both if they can share the files"
+                )
+
+
+def _difference(one: NamedVolume, other: NamedVolume | Volume) -> str:
+    if one.driver != other.driver:
+        return f"driver {other.driver}"
+    keys = one.options.keys() | other.options.keys()
+    changed = sorted(key for key in keys if one.options.get(key) != other.options.get(key))
+    return f"other driver options ({', '.join(changed)})" if changed else ""
+
+
+def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    """Warn where one name stands for different storage. The Engine keeps an existing volume as it is."""
+    wanted: dict[str, NamedVolume] = {}
+    for volume in _requested(new):
+        if difference := _difference(wanted.setdefault(volume.name, volume), volume):
+            yield f"volume {volume.name} is mounted again with {difference}, which is ignored: use two names"
+    on_nodes = _conflicts_on_nodes(state, old, new)
+    for (name, difference), node_ids in sorted(on_nodes.items()):
+        yield (
+            f"volume {name} already exists with {difference} on node "
+            f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
+            "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
+        )
+    for volume in _requested(old) if not on_nodes else ():
+        if volume.name in wanted and (difference := _difference(wanted[volume.name], volume)):
+            yield (
+                f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
+                "definition: use a new volume name"
+            )
+    yield from _conflicts_with_services(state, new)
+
+
+def _conflicts_with_services(state: ClusterState, new: Service) -> Iterator[str]:
+    wanted = task_volumes(state, _sample(state, new, 1), "", new)
+    found: dict[tuple[str, str], set[str]] = {}
+    for other in state.services.rows.values():
+        if other.id == new.id or not _requested(other):
+            continue
+        for name, volume in task_volumes(state, _sample(state, other, 1), "").items():
+            if name in wanted and (difference := _difference(wanted[name], volume)):
+                found.setdefault((name, difference), set()).add(other.name)
+    for (name, difference), services in sorted(found.items()):
+        yield (
+            f"service {listed(services)} mounts volume {name} with {difference}, and on each node the first "
+            "task decides what the volume is: use the same definition, or another name"
+        )
+
+
+def _conflicts_on_nodes(
+    state: ClusterState, old: Service | None, new: Service
+) -> dict[tuple[str, str], set[str]]:
+    """Return the IDs of the nodes that have a volume with another definition, by name and difference."""
+    existing: dict[str, dict[str, NamedVolume | Volume]] = {}
+    tasks = state.tasks_of(old.id) if old is not None else []
+    for task in sorted(
+        tasks, key=lambda item: -item.created_at
+    ):  # a task that failed to mount created it too
+        if task.status.state > TaskState.ASSIGNED and task.node_id in state.nodes:
+            existing.setdefault(task.node_id, {}).update(task_volumes(state, task, task.node_id))
+    for volume in state.volumes.rows.values():
+        if not volume.provisional and volume.node_id in state.nodes:
+            existing.setdefault(volume.node_id, {})[volume.name] = volume
+    templated = any("{{" in volume.name for volume in _requested(new))
+    slots = range(1, min(mode_of(new).replicas(new) or 1, MAX_SLOTS if templated else 1) + 1)
+    found: dict[tuple[str, str], set[str]] = {}
+    for node_id, volumes in existing.items():
+        for slot in (node_id,) if mode_of(new).per_node else slots:
+            for name, wanted in task_volumes(state, _sample(state, new, slot), node_id, new).items():
+                if name in volumes and (difference := _difference(wanted, volumes[name])):
+                    found.setdefault((name, difference), set()).add(node_id)
+    return found
+
+
+def _sample(state: ClusterState, service: Service, slot: int | str) -> Task:
+    return new_task(state.at, state, service, slot, origin="volume")
